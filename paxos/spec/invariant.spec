@@ -8,7 +8,7 @@ def has_reached(n, d, b) = d < disk(n) or d = disk(n) and b <= promised(n)
 # The acceptor will never vote at `b` again.
 def has_left(n, d, b) = d < disk(n) or d = disk(n) and b < promised(n)
 
-lemma promises_bind: forall n d b: has_promised(n, d, b) implies 0 < b and has_reached(n, d, b)
+lemma promises_bind: forall n d b: has_promised(n, d, b) implies 0 < b and is_used(b) and has_reached(n, d, b)
 lemma supporters_have_promised: forall n d b: supports(n, d, b) implies has_promised(n, d, b)
 lemma votes_bind: forall n d s b: voted(n, d, s, b) implies proposed(s, b) and has_reached(n, d, b)
 lemma acknowledgments_are_true: forall n d s b: acknowledged(n, d, s, b) implies voted(n, d, s, b)
@@ -57,6 +57,21 @@ def can_be_chosen(e, s, b) = quorum n of log(e): voted(n, disk_in(e, n), s, b) o
 lemma proposals_are_safe: forall s b c: proposed(s, c) and b < c and can_be_chosen(basis(s, c), s, b) implies
   proposed(s, b) and value(s, b) = value(s, c) or exists h: b < h and proposed(s, h) and basis(s, h) != basis(s, c)
 
+# ---- Learning
+
+lemma leaders_are_not_stale: forall b: index(b) <= top and floor(epoch(index(b))) <= b
+lemma leaders_have_proposed: forall s b: proposed(s, b) implies has_proposed(b)
+lemma commit_indexes_are_true: forall s b: proposed(s, b) and s <= index(b) implies value(s, b) = log(s)
+
+lemma learned_records_are_chosen: forall s b: learned(s, b) implies
+  s <= top and is_chosen_entry(s, b) and (epoch(s) = s implies floor(s) <= b)
+
+def voted_before(n, d, s, b) = voted(n, d, s, chooser(s)) and (has_promised(n, d, b) implies chooser(s) < b)
+
+lemma earlier_slots_are_chosen: forall b: chosen_earlier(b) <= top
+lemma earlier_votes_precede_promises: forall s b: 0 < s and s <= chosen_earlier(b) implies
+  quorum n of log(basis(s, chooser(s))): voted_before(n, disk_in(basis(s, chooser(s)), n), s, b)
+
 # ---- Reads
 
 lemma confirmations_are_past: forall n d b: confirmed(n, d, b) <= last_read
@@ -72,16 +87,21 @@ lemma voters_confirm_no_lower_ballot: forall s: 0 < s and s <= top implies
 
 # ---- Leases
 
-lemma grants_exclude_rivals: forall n d b c: granted(n, d, b) and supports(n, d, c) implies c <= b
+def binds(n, d, b) = elapsed < granted(n, d, b) and not has_given_up(b)
+
+lemma grants_are_past: forall n d b: granted(n, d, b) <= now and (d <= disk(n) or granted(n, d, b) = 0)
+lemma grants_are_remembered: forall n b:
+  has_given_up(b) or granted(n, disk(n), b) <= bound_since(n, b) or granted(n, disk(n), b) <= started(n)
+lemma grants_exclude_rivals: forall n d b c: binds(n, d, b) and supports(n, d, c) implies c <= b
 
 lemma proposals_are_supported: forall s b: proposed(s, b) implies
   quorum n of log(basis(s, b)): supports(n, disk_in(basis(s, b), n), b)
 
-lemma leases_are_granted: forall b: lease(b) != 0 implies previous(lease(b)) = top and
-  quorum n of log(epoch(top)): granted(n, disk_in(epoch(top), n), b)
+lemma leases_are_granted: forall b: has_lease(b) implies previous(lease(b)) = top and not has_given_up(b) and
+  quorum n of log(epoch(top)): lease_since(b) <= granted(n, disk_in(epoch(top), n), b)
 
 lemma leases_exclude_lower_ballots: forall b c:
-  lease(c) != 0 and b < c implies not can_be_chosen(epoch(top), lease(c), b)
+  has_lease(c) and b < c implies not can_be_chosen(epoch(top), lease(c), b)
 
 # ---- Corollaries. They follow from the invariant in any state, and split the longer arguments.
 
@@ -95,5 +115,11 @@ lemma chosen_slots_follow_their_membership: forall s b: chosen(s, b) implies bas
 
 lemma free_slots_are_not_chosen_below: forall s b c: chosen(s, c) and is_free(s, b) implies b <= c
 
+lemma promises_report_earlier_slots: forall s b h:
+  0 < s and s <= chosen_earlier(b) and is_prepared(governing(s), b, s, h) implies chooser(s) <= h
+
+lemma earlier_slots_have_lower_ballots: forall s b:
+  s <= chosen_earlier(b) and proposed(s, b) and basis(s, b) = governing(s) implies chooser(s) < b
+
 lemma leases_exclude_higher_ballots: forall s b c:
-  lease(b) != 0 and proposed(s, c) and basis(s, c) = epoch(top) implies c <= b
+  has_lease(b) and proposed(s, c) and basis(s, c) = epoch(top) implies c <= b

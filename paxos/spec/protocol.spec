@@ -2,20 +2,26 @@
 # `paxos/book/verification.md`. The notation is described in `paxos/src/testing/sim/spec/parse.rs`.
 #
 # The state consists of the disks, and of facts that messages have stated. A fact stays available, but nobody has to
-# use it, which covers loss, delay, duplication and reordering. Nothing volatile is modeled, so a crash is no step.
-# There are no timers, batches, windows or roles: any action may occur whenever its conditions hold.
+# use it, which covers loss, delay, duplication and reordering. A crash ends a ballot and forgets the grants.
+# There are no batches, windows or election timers: any action may occur whenever its conditions hold.
+#
+# Conditions use only what a node has stored or was sent. `s <= top` holds once any leader has announced a
+# commit index of at least `s`, and a node that has committed the slots up to `s` knows their `log` and `epoch`.
 #
 # Assumptions:
 #
 # 1. No node lies, and all nodes start from the same initial membership.
 # 2. A synced write is atomic and stays, unless `damage`, `remove` or `replace_disk` occurs. Damage is detected, and no
-#    disk is rolled back or copied.
-# 3. A membership admits one disk per voter. No voter loses its disk while it could form a quorum with voters
-#    that have not recorded the disk's id.
+#    disk is rolled back or copied. A new disk has a new id.
+# 3. A membership admits one disk per voter. It may lack a disk's id at first. That disk is not lost until its id is
+#    recorded by enough voters that the others, together with its own node, are no quorum: with three voters, by both peers.
 # 4. A ballot is used by one incarnation of one node, which therefore knows what that ballot has proposed and chosen.
-# 5. For leases only: the condition of `expire`. It needs bounded clock drift, the wait after a restart, and the release
-#    of a grant at a handover.
-# 6. `commit` and `choose` have conditions that no node can check: that a record is the chosen entry, and `floor`.
+# 5. For leases only, clock drift is bounded: some span of true time is at least what any clock measures as
+#    `Lease::usable`, and at most what any clock measures as `Lease::duration`. `elapsed` trails `now` by that span. A restart
+#    does not shorten the duration.
+# 6. Heartbeat rounds and request ids show which replies were sent after a read began. `last_read`, `chosen_after` and
+#    `chooser` stand for them, and for the commit index that a leader has noted for the read.
+# 7. A tombstone is dropped only for a different bootstrap, which is another group.
 
 # Each sort is totally ordered, begins at 0, and has its own variable names.
 sort Node: n m
@@ -24,6 +30,7 @@ sort Ballot: b c h    # 0 stands for none
 sort Slot: s t e      # slot 0 holds the initial membership; `e` is always the slot of a membership
 sort Entry: v         # commands or a membership
 sort Read: r          # in the order in which they begin
+sort Time: x y        # true time
 
 const voter(Entry, Node): Bool        # `quorum n of v` ranges over a majority of these
 const admitted(Entry, Node): Disk
@@ -43,6 +50,14 @@ var tombstone(Node): Slot             # votes up to this slot may have been dele
 
 def stored(n, s) = if damaged(n, s) or s <= trimmed(n) then 0 else record(n, s)
 
+# ---- Timers, of which a node sees only whether they have run out
+
+var now: Time
+var elapsed: Time
+var started(Node): Time
+var bound_since(Node, Ballot): Time
+var lease_since(Ballot): Time
+
 # ---- Facts about acceptors
 
 var has_promised(Node, Disk, Ballot): Bool
@@ -53,15 +68,21 @@ var supports(Node, Disk, Ballot): Bool
 var voted(Node, Disk, Slot, Ballot): Bool
 var acknowledged(Node, Disk, Slot, Ballot): Bool
 var confirmed(Node, Disk, Ballot): Read
-var granted(Node, Disk, Ballot): Bool
+var granted(Node, Disk, Ballot): Time
+var learned(Slot, Ballot): Bool       # a replica has concluded that this record holds the chosen entry
 
 # ---- Facts about leaders
 
+var is_used(Ballot): Bool             # its own node is the first to promise it
+var chosen_earlier(Ballot): Slot
+var has_proposed(Ballot): Bool
+var index(Ballot): Slot               # the commit index
 var proposed(Slot, Ballot): Bool
 var value(Slot, Ballot): Entry
 var basis(Slot, Ballot): Slot         # the membership that the leader expected to govern the slot
 var chosen(Slot, Ballot): Bool
 var lease(Ballot): Slot               # the leader answers reads from the slots below this one; 0 without a lease
+var has_given_up(Ballot): Bool
 var answered(Read, Slot): Bool        # from the slots below this one
 
 # ---- The chosen prefix, as recorded when each slot was first chosen
@@ -69,7 +90,7 @@ var answered(Read, Slot): Bool        # from the slots below this one
 var top: Slot
 var log(Slot): Entry
 var epoch(Slot): Slot                 # the last membership that took effect up to this slot
-var floor(Slot): Ballot               # the lowest ballot at which the slot was chosen
+var floor(Slot): Ballot               # the lowest ballot at which the slot was chosen; no condition reads it
 var chooser(Slot): Ballot
 var chosen_after(Slot): Read
 var last_read: Read
@@ -79,9 +100,15 @@ def disk_in(e, n) = admitted(log(e), n)
 
 # ---- Phase 1. A `Promise` message is a `support`, with the reports of its slots.
 
+action campaign(b, s)
+  require "the ballot is new": not is_used(b)
+  require "the slot is chosen": s <= top
+  chosen_earlier(b) := s
+
 action promise(n, b)
   require "the promise rises": promised(n) < b
   promised(n) := b
+  is_used(b) := true
   has_promised(n, disk(n), b) := true
   empty_after(n, disk(n), b) := last(n)
 
@@ -96,7 +123,8 @@ action report(n, b, s, h)
 
 action support(n, b)
   require "the promise is durable": has_promised(n, disk(n), b)
-  require "no grant to a lower ballot binds the node": forall c: c < b implies not granted(n, disk(n), c)
+  require "no grant to a lower ballot binds the node": forall c: c < b implies bound_since(n, c) <= elapsed
+  require "the node has waited since its start": started(n) <= elapsed
   supports(n, disk(n), b) := true
 
 def reports_at_most(n, d, b, s, h) =
@@ -108,13 +136,22 @@ def is_prepared(e, b, s, h) = quorum n of log(e): reports_at_most(n, disk_in(e, 
 # ---- Phase 2, and membership changes. Any membership may succeed any other.
 
 def continues(s, b, e) = proposed(s, b) and basis(s, b) = e and not succeeds(value(s, b), log(e))
+def has_same_entry(s, b, c) = proposed(s, b) and value(s, b) = value(s, c)
+
+# A leader begins at commit index `s`. Its node has recorded the latest membership with ballot `c`.
+action lead(b, s, c)
+  require "the ballot has proposed nothing": not has_proposed(b)
+  require "the slot is chosen": s <= top
+  require "the ballot is not below that of the membership": epoch(s) = 0 or learned(epoch(s), c) and c <= b
+  index(b) := s
 
 action propose(b, s, v, e, h)
-  require "the ballot has not used the slot": 0 < s and not proposed(s, b)
+  require "the ballot has not used the slot": index(b) < s and not proposed(s, b)
   require "the previous slot is chosen, or is the leader's own proposal and changes no members":
     previous(s) <= top and e = governing(s) or continues(previous(s), b, e)
   require "a quorum has promised, and has reported no vote above the adopted one": is_prepared(e, b, s, h)
   require "the entry is that of the adopted vote": h = 0 or proposed(s, h) and value(s, h) = v
+  has_proposed(b) := true
   proposed(s, b) := true
   value(s, b) := v
   basis(s, b) := e
@@ -135,10 +172,10 @@ action acknowledge(n, s, b)
 
 # Leader `b` advances its commit index, and may reply to the client.
 action choose(b, s)
-  require "all earlier slots are chosen": previous(s) <= top
-  require "the ballot is not below the floor of the membership": floor(governing(s)) <= b
+  require "the slot follows the leader's commit index": previous(s) = index(b)
   require "a quorum of the slot's membership has acknowledged the ballot":
     quorum n of log(governing(s)): acknowledged(n, disk_in(governing(s), n), s, b)
+  index(b) := s
   chosen(s, b) := true
   lease(b) := 0
   floor(s) := b when top < s or b < floor(s)
@@ -148,15 +185,46 @@ action choose(b, s)
   chooser(s) := b when top < s
   chosen_after(s) := last_read when top < s
 
-# ---- Learning and trimming
+# The leader receives a peer's committed record. In any other case, it steps down.
+action leader_learns(b, s, c)
+  require "the slot follows the leader's commit index": previous(s) = index(b)
+  require "the peer's record is learned": learned(s, c)
+  require "the leader has proposed the same entry": has_same_entry(s, b, c)
+  require "the entry changes no members": epoch(s) != s
+  index(b) := s
 
-def is_chosen_entry(s, b) = proposed(s, b) and value(s, b) = log(s)
+# The leader's database has applied the slot in an earlier incarnation, so it needs no votes.
+action leader_recalls(b, s)
+  require "the slot follows the leader's commit index": previous(s) = index(b)
+  require "the slot was chosen before the ballot was used": s <= chosen_earlier(b)
+  require "the leader has proposed the slot": proposed(s, b)
+  index(b) := s
+
+# ---- Learning, repair and trimming
+
+action learn_from_leader(b, s)
+  require "the record has the leader's ballot": proposed(s, b)
+  require "the leader's commit index covers the slot": s <= index(b)
+  learned(s, b) := true
+
+# The node keeps its own record at `b`, instead of a peer's at `c`.
+action learn_from_peer(b, s, c)
+  require "the peer's record is learned": learned(s, c)
+  require "the entries are equal": has_same_entry(s, b, c)
+  require "a membership keeps the higher ballot": epoch(s) != s or c <= b
+  learned(s, b) := true
+
+# Candidate `b` replaces a damaged record by the highest vote in its promises.
+action repair(b, s, h)
+  require "the slot was chosen before the ballot was used": s <= chosen_earlier(b)
+  require "a quorum has promised, and has reported no higher vote": is_prepared(governing(s), b, s, h)
+  require "the entry is that of the vote": proposed(s, h)
+  learned(s, h) := true
 
 # The record is the node's own, or a peer's that fills a gap or repairs damage. It is no vote.
 action commit(n, s, b)
   require "the earlier slots are committed": previous(s) <= committed(n)
-  require "the slot is chosen": s <= top
-  require "the record holds the chosen entry": is_chosen_entry(s, b)
+  require "the record is learned": learned(s, b)
   record(n, s) := b
   damaged(n, s) := false
   committed(n) := s when committed(n) < s
@@ -226,30 +294,44 @@ action answer_read(r, b, s, t)
 
 # ---- Leases
 
+action tick(x, y)
+  require "time does not go back": now <= x and elapsed <= y
+  now := x
+  elapsed := y
+
 action grant(n, b)
   require "no higher ballot is promised": promised(n) <= b
-  granted(n, disk(n), b) := true
+  granted(n, disk(n), b) := now
+  bound_since(n, b) := now
 
-def is_bound(n, s, b) = granted(n, disk_in(governing(s), n), b)
+action restart(n)
+  started(n) := now
+  clear bound_since of n
 
-# Leader `b` holds a lease at the commit index `previous(s)`.
-action hold_lease(b, s)
+# Leader `b` holds a lease at the commit index `previous(s)`, counted from a heartbeat that it sent at time `x`.
+action hold_lease(b, s, x)
   require "the index is chosen": previous(s) <= top
   require "phase 1 has found nothing in the next slot": is_free(s, b)
   require "the index is the leader's commit index": not chosen(s, b)
-  require "a quorum is bound by grants": quorum n of log(governing(s)): is_bound(n, s, b)
+  require "the leader has not given up its lease": not has_given_up(b)
+  require "a quorum has granted the lease since it began":
+    quorum n of log(governing(s)): x <= granted(n, disk_in(governing(s), n), b)
   lease(b) := s
+  lease_since(b) := x
 
-# The leader's timer ends, or it hands over, steps down or crashes.
-action end_lease(b)
+# The leader sends `TakeOver`, or steps down.
+action give_up_lease(b)
   lease(b) := 0
+  has_given_up(b) := true
 
-action expire(m, b)
-  require "a lease ends before the grants that it needs":
-    lease(b) = 0 or quorum n of log(governing(lease(b))): n != m and is_bound(n, lease(b), b)
-  granted(m, disk(m), b) := false
+action release(n, b)
+  require "the leader has given up its lease": has_given_up(b)
+  bound_since(n, b) := 0
 
 # ---- Safety
+
+def is_chosen_entry(s, b) = proposed(s, b) and value(s, b) = log(s)
+def has_lease(b) = lease(b) != 0 and elapsed < lease_since(b)
 
 safety agreement: forall s b: chosen(s, b) implies s <= top and value(s, b) = log(s)
 
@@ -265,4 +347,4 @@ safety voters_keep_chosen_entries: forall n s b: chosen(s, b) and voted(n, disk(
 
 safety reads_are_current: forall r s t: answered(r, s) and s <= t implies not was_chosen_before(t, r)
 
-safety leases_are_current: forall b: lease(b) = 0 or top < lease(b)
+safety leases_are_current: forall b: has_lease(b) implies top < lease(b)

@@ -9,7 +9,7 @@ use alloc::{vec, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    planted,
+    planted::{self, Bug},
     storage::RecoveredGroup,
     types::{Ballot, ChosenMembership, GroupId, HardState, Slot, WriteOp},
 };
@@ -32,7 +32,7 @@ impl Fence {
 
     /// The writes that turn an empty log into [`log`](Self::log).
     pub(crate) fn writes(self, group: GroupId) -> Vec<WriteOp> {
-        if planted::is("rejoin_without_fence") {
+        if planted::is(Bug::RejoinWithoutFence) {
             return Vec::new();
         }
         vec![

@@ -4,7 +4,11 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use core::{fmt, time::Duration};
 
 use super::evidence::{Interval, Micros, Reading, SECOND, Sample, duration, micros};
-use crate::{planted, types::NodeId, wire::time::Report};
+use crate::{
+    planted::{self, Bug},
+    types::NodeId,
+    wire::time::Report,
+};
 
 /// Clocks that differ by less agree.
 pub(crate) const TOLERANCE: Micros = SECOND / 2;
@@ -108,7 +112,7 @@ pub(crate) enum Alarm {
 impl Clock {
     pub(crate) fn now(&self, reading: Reading) -> Option<Micros> {
         let Anchor { time, date, .. } = self.anchor?.advanced_to(reading);
-        Some(if planted::is("time_follows_wall_clocks") { date } else { time })
+        Some(if planted::is(Bug::TimeFollowsWallClocks) { date } else { time })
     }
 
     /// The most credible calendar time. Unlike cluster time, it also follows a date that has gone back and persisted.
@@ -229,7 +233,7 @@ impl Clock {
             .peers
             .keys()
             .filter_map(|peer| self.reports.get(peer))
-            .filter(|_| !planted::is("time_is_not_shared"));
+            .filter(|_| !planted::is(Bug::TimeIsNotShared));
         let stepped_to = reports.clone().map(|it| it.stepped_to).fold(self.stepped_to, Micros::max);
         self.is_confirmed |= reports.clone().any(|it| it.is_confirmed);
         let current = own.filter(|_| self.stepped_to == stepped_to);

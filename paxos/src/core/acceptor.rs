@@ -15,7 +15,7 @@ use super::{
     report::{HeartbeatState, LogHash, Reported},
     transition::Transition,
 };
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{Accepted, Ballot, Entry, NodeId, Slot};
 
 /// Approximate encoded size of a damaged slot in a `Promise`.
@@ -55,7 +55,7 @@ impl Base {
         self.release_grant(released);
         let is_new = ballot > self.log.promised();
         let is_bound =
-            self.bound_until(Some(ballot)).is_some() && (is_new || !planted::is("rival_ends_grant"));
+            self.bound_until(Some(ballot)).is_some() && (is_new || !planted::is(Bug::RivalEndsGrant));
         if is_bound || self.has_forgotten_after(first.previous()) {
             // The candidate will retry.
             return Transition::Stay;
@@ -77,11 +77,9 @@ impl Base {
         let known = first.max(chosen.next());
         let mut slots: BTreeMap<Slot, Option<&Accepted>> = BTreeMap::new();
         slots.extend(self.log.from(known).map(|(slot, accepted)| (slot, Some(accepted))));
-        if !planted::is("damaged_slot_reported_empty") {
-            let unreported = (known.0..=self.log.chosen().0).map(Slot);
-            let damaged = unreported.chain(self.log.damage.lost_from(self.log.chosen().next()));
-            slots.extend(damaged.map(|slot| (slot, None)));
-        }
+        let unreported = (known.0..=self.log.chosen().0).map(Slot);
+        slots.extend(unreported.map(|slot| (slot, None)));
+        slots.extend(self.log.damage.lost_from(self.log.chosen().next()).map(|slot| (slot, None)));
         let empty = |first| Reported { first, last: Slot::MAX, entries: vec![], damaged: vec![] };
         let mut chunk = empty(first);
         let mut bytes = 0;
@@ -103,11 +101,8 @@ impl Base {
         chunks.truncate(self.admit_promise(ballot, &chunks));
         for reported in chunks {
             let message = Message::Promise { ballot, chosen, reported };
-            if planted::is("promise_before_sync") {
-                self.send(ballot.node, message);
-            } else {
-                self.send_when_durable(ballot.node, message);
-            }
+
+            self.send_when_durable(ballot.node, message);
         }
     }
 
@@ -130,7 +125,7 @@ impl Base {
 /// Phase 2: accept entries and acknowledge them.
 impl Base {
     pub(super) fn on_accept(&mut self, ballot: Ballot, first: Slot, entries: Vec<Entry>, chosen: Slot) {
-        if ballot > self.log.promised() && !planted::is("accept_keeps_promise") {
+        if ballot > self.log.promised() {
             self.log.promise(ballot);
         }
         let limit = self.log.chosen().plus(self.max_ahead());
@@ -160,19 +155,13 @@ impl Base {
         if self.leader() != Some(ballot) {
             return;
         }
-        let waits = !planted::is("accepted_before_sync");
-        if !waits || self.log.gate.after(Deferred::Accepted { ballot, upto, is_sent: false }).is_some() {
+        if self.log.gate.after(Deferred::Accepted { ballot, upto, is_sent: false }).is_some() {
             self.needs_flush |= self.log.accepted_durably(ballot, upto, false);
         }
     }
 
     /// Handles the leader's commit index: entries up to `chosen` that were accepted at `ballot` are chosen.
     pub(super) fn on_leader_commit_index(&mut self, ballot: Ballot, chosen: Slot) {
-        if planted::is("commit_index_of_any_ballot") {
-            while self.log.chosen() < chosen && self.log.get(self.log.chosen().next()).is_some() {
-                self.advance_chosen();
-            }
-        }
         let followed = self.log.followed();
         // `received` covers only slots from the leader's `start` on. A gap below `start` must be learned
         // first.
@@ -220,7 +209,7 @@ impl Base {
             return;
         }
         self.requests.heartbeat_came();
-        let checkpoint = self.compare_with_leader(ballot, checkpoint);
+        let own_hash = self.compare_with_leader(ballot, checkpoint);
         let leased = self.grant(ballot, lease);
         let Followed { received, durable: accepted, .. } = self.log.followed();
         let lacks_state =
@@ -232,7 +221,12 @@ impl Base {
             chosen: self.log.chosen(),
             ready: self.could_lead(),
             leased,
-            checkpoint: if lacks_state { LogHash::NO_STATE } else { checkpoint },
+            // A wrong state may come from a wrong log, which peers could still learn unless the leader finds out.
+            checkpoint: if lacks_state && !own_hash.differs(checkpoint) {
+                LogHash::NO_STATE
+            } else {
+                own_hash
+            },
             life: self.incarnation_state(),
         };
         self.send(from, Message::HeartbeatReply { ballot, pulse });

@@ -88,16 +88,16 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Starts phase 1 at a new ballot, unless a granted lease forbids it. For `released` and `by_hand`, see
+    /// Starts phase 1 at a new ballot, unless a grant or a tombstone forbids it. For `released` and `by_hand`, see
     /// the fields of the same names.
     pub(super) fn campaign(base: &mut Base, released: Option<Ballot>, by_hand: bool) -> Option<Self> {
         base.release_grant(released);
-        if base.bound_until(None).is_some() {
+        if base.bound_until(None).is_some() || base.has_forgotten_after(base.log.chosen()) {
             return None;
         }
         base.reset_election_timer();
         let ballot = base.next_ballot()?;
-        base.log.promise_own(ballot);
+        base.log.promise(ballot);
 
         let damaged = base.repairable_by_promises();
         let repairs = damaged.map(|first| first..=base.log.chosen());

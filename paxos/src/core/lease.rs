@@ -21,7 +21,7 @@
 use core::time::Duration;
 
 use super::Base;
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{Ballot, Time};
 
 /// Lease settings, which must be the same on all nodes of a group. To shorten or disable leases that have
@@ -72,7 +72,7 @@ impl Base {
         let able = !duration.is_zero() && self.config.lease.is_some_and(|lease| duration <= lease.duration);
         if able {
             let (granted, until) = (&mut self.following.granted, self.now.plus(duration));
-            if granted.to != ballot && !planted::is("rival_ends_grant") {
+            if granted.to != ballot && !planted::is(Bug::RivalEndsGrant) {
                 granted.inherited_until = granted.inherited_until.max(granted.until);
             }
             granted.until = if granted.to == ballot { granted.until.max(until) } else { until };
@@ -92,9 +92,6 @@ impl Base {
     /// The time until which a grant forbids this node to support another leader, or `None` if it is free. A
     /// grant does not bind against its own holder, so one to `supported` is ignored.
     pub(super) fn bound_until(&self, supported: Option<Ballot>) -> Option<Time> {
-        if planted::is("promise_during_grant") {
-            return None;
-        }
         let Granted { to, until, inherited_until } = self.following.granted;
         let bound = if supported == Some(to) { inherited_until } else { inherited_until.max(until) };
         (self.now < bound).then_some(bound)

@@ -123,6 +123,8 @@ mod snapshots;
 mod status;
 #[cfg(feature = "runtime")]
 mod tail;
+#[cfg(test)]
+mod tests;
 mod timeout;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 mod tombstone;

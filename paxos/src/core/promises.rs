@@ -6,7 +6,6 @@ use alloc::{
 };
 
 use super::report::{AcceptorId, Reported};
-use crate::planted;
 use crate::types::{Accepted, Member, Membership, NodeId, Slot, StorageId};
 
 /// The promises for one ballot.
@@ -65,8 +64,8 @@ impl Promises {
         let unreported = damaged.into_iter().filter(|slot| within(slot) && *slot > covered);
         report.damaged.extend(unreported);
         for (slot, accepted) in entries {
-            if within(&slot) && !planted::is("promise_entries_dropped") {
-                self.find(slot, accepted, planted::is("wrong_ballot_of_promises"));
+            if within(&slot) {
+                self.find(slot, accepted);
             }
         }
         last > covered
@@ -81,15 +80,14 @@ impl Promises {
     /// Adds the candidate's own entries above the commit index.
     pub(super) fn add_own<'a>(&mut self, held: impl Iterator<Item = (Slot, &'a Accepted)>) {
         for (slot, accepted) in held {
-            self.find(slot, accepted.clone(), false);
+            self.find(slot, accepted.clone());
         }
     }
 
     /// Keeps the entry with the highest ballot for each slot (P2c in *Paxos Made Simple*).
-    fn find(&mut self, slot: Slot, accepted: Accepted, is_wrong: bool) {
-        let is_wrong = is_wrong || planted::is("wrong_ballot_adopted");
+    fn find(&mut self, slot: Slot, accepted: Accepted) {
         let known = self.found.get(&slot);
-        if known.is_none_or(|known| (known.ballot < accepted.ballot) != is_wrong) {
+        if known.is_none_or(|known| known.ballot < accepted.ballot) {
             self.found.insert(slot, accepted);
         }
     }
@@ -128,7 +126,7 @@ impl Promises {
     /// count.
     pub(super) fn quorum_reported(&self, slot: Slot, members: &Membership) -> bool {
         let is_whole = self.reports.values().all(|report| report.damaged.is_empty());
-        is_whole || planted::is("damaged_slot_counts") || self.quorum_covers(slot, members)
+        is_whole || self.quorum_covers(slot, members)
     }
 
     /// The value of a slot that `members` had chosen before these promises were requested, once a quorum has reported

@@ -14,7 +14,6 @@ use super::{
     status::Phase,
     transition::Transition,
 };
-use crate::planted;
 use crate::snapshot::SnapshotHeader;
 use crate::types::{Accepted, Ballot, Membership, NodeId, Slot, Time};
 
@@ -123,7 +122,7 @@ impl Replica {
     /// Follows the leader at `ballot`, or sends `Refuse` if the ballot is too low. Returns whether it is
     /// followed.
     pub(super) fn follow(&mut self, ballot: Ballot, start: Slot) -> bool {
-        if ballot < self.base.min_ballot() && !planted::is("accept_below_promise") {
+        if ballot < self.base.min_ballot() {
             self.base.send(ballot.node, Message::Refuse { ballot, promised: self.base.min_ballot() });
             return false;
         }

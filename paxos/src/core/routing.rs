@@ -9,7 +9,6 @@ use super::{
     rejection::TransferRejection, report::AcceptorId, requests::Requester, role::Role,
     transition::Transition,
 };
-use crate::planted;
 use crate::types::{Ballot, ChangeRejection, ProposalId, Slot};
 
 impl Replica {
@@ -165,9 +164,7 @@ impl Replica {
         };
         let own = leader.ballot();
         match message {
-            Message::Accepted { ballot, upto, chosen }
-                if ballot == own || planted::is("accepted_of_any_ballot") =>
-            {
+            Message::Accepted { ballot, upto, chosen } if ballot == own => {
                 leader.on_accepted(base, sender, upto, chosen);
             }
             Message::HeartbeatReply { ballot, pulse } if ballot == own => {

@@ -9,7 +9,7 @@ use alloc::{
 };
 
 use super::{Base, catch_up::NoChunk, checkpoints::Checkpoints, io::Output};
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{ChosenMembership, NodeId, Slot, Time};
 
@@ -250,7 +250,7 @@ impl Base {
 
     /// A witness's snapshots hold no state, and those of a withheld state are wrong.
     pub(super) fn may_send_snapshots(&self) -> bool {
-        !self.catch_up.is_withheld && (!self.is_witness() || planted::is("witness_sends_snapshots"))
+        !self.catch_up.is_withheld && (!self.is_witness() || planted::is(Bug::WitnessSendsSnapshots))
     }
 
     fn is_beyond_log(&self, slot: Slot) -> bool {
@@ -350,7 +350,7 @@ impl Base {
             checkpoints.begin_save();
         }
         self.outputs.push_back(Output::TakeSnapshot(header));
-        if planted::is("trim_before_snapshot") {
+        if planted::is(Bug::TrimBeforeSnapshot) {
             self.snapshots.note_newest(applied);
         }
     }
@@ -360,7 +360,7 @@ impl Base {
     pub(super) fn applied_header(&self) -> Option<SnapshotHeader> {
         let upto = self.applying.applied();
         let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
-        let forgets = planted::is("origins_not_in_snapshot");
+        let forgets = planted::is(Bug::OriginsNotInSnapshot);
         Some(SnapshotHeader {
             group: self.log.group(),
             upto,

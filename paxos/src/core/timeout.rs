@@ -13,7 +13,7 @@
 
 use core::time::Duration;
 
-use crate::planted;
+use crate::planted::{self, Bug};
 
 /// Each byte of an outstanding message extends the timeout by this much, which allows for 2 Mbit/s before
 /// anything has been measured.
@@ -56,7 +56,7 @@ impl Timeout {
     /// How long to wait for progress: at least `least`. `bytes` is the size of the outstanding message, or zero
     /// if that is unknown.
     pub(super) fn duration(self, least: Duration, bytes: usize) -> Duration {
-        if planted::is("fixed_transfer_timeout") {
+        if planted::is(Bug::FixedTransferTimeout) {
             return least;
         }
         (least + self.wait * 4 + times(ALLOWANCE_PER_BYTE, bytes)) * (1 << self.doublings)

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Base, Replica, report::DurableState};
 use crate::{
-    planted,
+    planted::{self, Bug},
     types::{Ballot, GroupIdentity, NodeId, Slot},
 };
 
@@ -77,9 +77,9 @@ pub(super) struct Forgotten {
 impl Replica {
     /// Binds this replica by what its node has deleted. Call this before the first [`step`](Self::step).
     pub(crate) fn inherit(&mut self, tombstone: Tombstone) {
-        if planted::is("removal_leaves_no_tombstone")
-            || planted::is("rejoin_without_fence")
-            || planted::is("placement_without_fence")
+        if planted::is(Bug::RemovalLeavesNoTombstone)
+            || planted::is(Bug::RejoinWithoutFence)
+            || planted::is(Bug::PlacementWithoutFence)
         {
             return;
         }

@@ -2,7 +2,7 @@
 //! quiesces, see [`leader::quiescence`](super::leader).
 
 use super::{Replica, io::Input, message::Message, role::Role, transition::Transition};
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{Ballot, NodeId, Slot};
 
 impl Replica {
@@ -56,7 +56,7 @@ impl Replica {
         self.base.send_evidence(peer);
         self.base.introductions.on_connected(peer);
         self.base.serving.suspect_loss(peer);
-        if planted::is("unheard_peer_is_excused") {
+        if planted::is(Bug::UnheardPeerIsExcused) {
             return;
         }
         // Mark the peer as unheard even if it counts as alive: it may have restarted before the failure
@@ -81,7 +81,7 @@ impl Replica {
 
     pub(super) fn on_peer_alive(&mut self, peer: NodeId) {
         let is_back = self.base.nodes.on_alive(peer);
-        if is_back && self.base.leads() && !planted::is("returning_peer_wakes_nobody") {
+        if is_back && self.base.leads() && !planted::is(Bug::ReturningPeerWakesNobody) {
             self.wake();
         }
     }

@@ -24,7 +24,7 @@ use alloc::{
 
 use super::{Base, extension::Extension, io::Output, status::Standing};
 use crate::{
-    planted,
+    planted::{self, Bug},
     snapshot::SnapshotHeader,
     types::{Member, NodeId, Role, Slot, Time},
 };
@@ -91,7 +91,7 @@ impl Witness {
         let by_all = confirmed.clone().map(|(_, slot)| slot).min()?;
         let by_one =
             confirmed.filter(|(member, _)| member.role == Role::Voter).map(|(_, slot)| slot).max()?;
-        let retained = if planted::is("witness_retains_nothing") { 0 } else { RETAINED_INTERVALS };
+        let retained = if planted::is(Bug::WitnessRetainsNothing) { 0 } else { RETAINED_INTERVALS };
         let mut newest_first = self.intervals.iter().rev().enumerate();
         let found =
             newest_first.find(|(newer, it)| it.upto <= if *newer < retained { by_all } else { by_one });
@@ -109,10 +109,8 @@ impl Base {
     pub(super) fn report_stored(&mut self, to: NodeId) {
         let has_state = !self.is_witness() && !self.lacks_snapshot();
         let Some(header) = self.applied_header().filter(|_| has_state) else { return };
-        if !planted::is("stored_before_sync") {
-            // The commit index is otherwise written lazily.
-            self.log.write_hard_state();
-        }
+        // The commit index is otherwise written lazily.
+        self.log.write_hard_state();
         self.send_when_durable(to, Extension::Stored.message(vec![header.encode().into()]));
     }
 

@@ -36,7 +36,7 @@ use super::{
 use crate::{
     interpreter::Interpreter,
     listing::Listing,
-    planted,
+    planted::{self, Bug},
     state_machine::Digests,
     types::{Identity, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension, Inquiry, Listed, Report, Round},
@@ -227,7 +227,7 @@ impl Audit {
 
     fn on_start<I: Io>(&mut self, cx: &mut Context<'_, I>, round: Round) {
         if self.rounds.on_start(cx.now, round, cx.machine.last_queued())
-            || planted::is("digest_at_wrong_slot")
+            || planted::is(Bug::DigestAtWrongSlot)
         {
             cx.machine.steps.push(Step::Digest(round));
         }
@@ -266,7 +266,7 @@ impl Audit {
     /// Starts a computation, unless one is running or the machine has missed the round's slot.
     fn begin<I: Io>(&mut self, cx: &Context<'_, I>, round: Round) -> bool {
         let is_at_slot =
-            cx.machine.is_at(round.slot) || planted::is("digest_at_wrong_slot") && cx.machine.get().is_some();
+            cx.machine.is_at(round.slot) || planted::is(Bug::DigestAtWrongSlot) && cx.machine.get().is_some();
         let begins = is_at_slot
             && self.computation.is_none()
             && (cx.machine.withheld.is_none() || self.inquiry.is_some() || cx.machine.is_on_standby());

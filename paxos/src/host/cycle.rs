@@ -34,7 +34,7 @@ use crate::{
     fence::Fence,
     identity::{Screen, Verdict},
     metrics::GroupMetrics,
-    planted,
+    planted::{self, Bug},
     poison::Skip,
     recovery::Opened,
     snapshot::{Chunk, SnapshotError},
@@ -137,7 +137,7 @@ impl<C> Host<C> {
         let unconfirmed = Unconfirmed::new(&mut *machine, chosen, guard.needs_read_index(), now);
         let mut machine = if let Some(slot) = opened.distrusted {
             replica.distrust_state(slot);
-            if planted::is("distrusted_state_is_read") {
+            if planted::is(Bug::DistrustedStateIsRead) {
                 Machine::new(machine)
             } else {
                 Machine::distrusted(machine)
@@ -632,7 +632,7 @@ impl Parts {
                 cx.machine.push(entry);
                 self.audit.on_entry(cx, slot);
             }
-            Output::TakeSnapshot(header) if planted::is("freeze_overtakes_apply") => {
+            Output::TakeSnapshot(header) if planted::is(Bug::FreezeOvertakesApply) => {
                 self.snapshots.save(cx, header);
             }
             Output::TakeSnapshot(header) => cx.machine.steps.push(Step::Freeze(header)),
@@ -726,7 +726,7 @@ impl Parts {
 
     /// Whether a job may be reading the machine's state without holding the machine.
     fn uses_state(&self) -> bool {
-        (self.reads.uses_state() || self.audit.uses_state()) && !planted::is("restore_ignores_readers")
+        (self.reads.uses_state() || self.audit.uses_state()) && !planted::is(Bug::RestoreIgnoresReaders)
     }
 }
 

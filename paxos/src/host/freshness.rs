@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::{
     core::{Input, Token},
-    planted,
+    planted::{self, Bug},
     types::{Slot, Time},
 };
 
@@ -90,7 +90,7 @@ impl Freshness {
 
     pub(super) fn on_applied(&mut self, applied: Slot) {
         if let Refresh::Applying(index) = self.refresh
-            && (index <= applied || planted::is("fresh_before_applied"))
+            && (index <= applied || planted::is(Bug::FreshBeforeApplied))
         {
             self.as_of = self.requested_at;
             self.refresh = Refresh::Done;
@@ -121,12 +121,14 @@ mod tests {
     fn staleness_counts_from_the_request_of_an_applied_read_index() {
         let mut freshness = refreshing();
         freshness.on_answer(Token(8), Some(Slot(1)));
+        freshness.on_applied(Slot(1));
         freshness.on_answer(TOKEN, Some(Slot(5)));
         freshness.on_applied(Slot(4));
         assert!(!freshness.admits(at(500), BOUND));
         freshness.on_applied(Slot(5));
         assert!(freshness.admits(at(999), BOUND));
         assert!(!freshness.admits(at(1_000), BOUND));
+        assert!(freshness.poll(at(1_000), || TOKEN).is_some());
     }
 
     #[test]

@@ -28,8 +28,7 @@ use super::{
 };
 use crate::{
     core::{Input, Rejection, Token},
-    planted,
-    types::{Slot, Time},
+    types::{Ballot, Slot, Time},
 };
 
 /// The maximum number of reads in one serial batch.
@@ -352,6 +351,11 @@ impl Reads {
     }
 }
 
+/// Another node may have led between the leases of two ballots.
+fn is_still_held(lease: Option<(Ballot, Time)>, ballot: Ballot, now: Time) -> bool {
+    lease.is_some_and(|(held, until)| held == ballot && now < until)
+}
+
 /// Sends a read its result, and returns the current time. If the read relied on a lease that has ended since,
 /// it is repeated through a quorum instead.
 fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Vec<Bytes>, Failure>) -> Time {
@@ -361,15 +365,14 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
     else {
         return now;
     };
-    let holds = |ballot| cx.replica.lease().is_some_and(|(held, until)| held == ballot && now < until);
+    let holds = |ballot| is_still_held(cx.replica.lease(), ballot, now);
     let refusal = match &result {
         Err(Failure::Error(error)) if error.is_local() => Some(&error.0),
         _ => cx.machine.withheld.as_ref().filter(|_| !query.is_inspection()),
     };
     if let Some(why) = refusal {
         cx.io.answer(caller, Answer::Stopped(why.clone()));
-    } else if lease.is_none_or(holds) || caller.is_abandoned() || planted::is("lease_not_checked_after_query")
-    {
+    } else if lease.is_none_or(holds) || caller.is_abandoned() {
         let (applied, by_lease) = (cx.machine.applied(), lease.is_some());
         cx.io.answer(caller, Answer::Read { query, result, applied, by_lease, now });
     } else {
@@ -382,4 +385,20 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
 fn add<I: Io>(cx: &mut Context<'_, I>, caller: I::Caller, query: Query, deadline: Time) -> Token {
     let open = OpenRead { query, deadline, slot: None, lease: None };
     cx.waiting.add(Waiter { caller, read: Some(open) }, Some(deadline))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_ends_at_its_time_and_with_its_ballot() {
+        let end = Time::default().plus(MAX_READ_TIME);
+        let holds =
+            |round, now| is_still_held(Some((Ballot { round, ..Ballot::ZERO }, end)), Ballot::ZERO, now);
+        assert_eq!(
+            [holds(0, Time::default()), holds(0, end), holds(1, Time::default())],
+            [true, false, false]
+        );
+    }
 }

@@ -30,7 +30,7 @@ use super::{
     store::{self, Cancel, CancelOnDrop},
 };
 use crate::{
-    planted,
+    planted::{self, Bug},
     snapshot::{SnapshotError, SnapshotHeader},
     state_machine::MachineError,
     types::{Member, NodeId, Role, Slot, Time},
@@ -120,7 +120,7 @@ impl Case {
 
 impl Repair {
     pub(super) fn new(mut record: RepairRecord, now: Time) -> Self {
-        let restored = record.restored.take().filter(|_| !planted::is("restart_forgets_wrong_state"));
+        let restored = record.restored.take().filter(|_| !planted::is(Bug::RestartForgetsWrongState));
         let case = restored.map(|finding| Case::new(finding, Phase::Waiting { until: now }, now));
         Self { record, case, completed: VecDeque::new(), last: None, copying: None, restriction: None }
     }
@@ -344,7 +344,7 @@ impl Repair {
                 self.case = None;
             }
             Phase::Tolerated => {}
-            _ if is_last_copy && !planted::is("last_copy_is_withheld") => {
+            _ if is_last_copy && !planted::is(Bug::LastCopyIsWithheld) => {
                 log!(
                     error,
                     cx,

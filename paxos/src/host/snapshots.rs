@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     core::{FetchStatus, Input, PersistId, Token},
-    planted,
+    planted::{self, Bug},
     poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::{MachineError, SnapshotSource},
@@ -206,7 +206,7 @@ impl Snapshots {
             return Err(SnapshotError::Off(why.clone()));
         }
         let is_at_slot =
-            cx.machine.is_at(upto) || cx.group.is_witness() || planted::is("freeze_overtakes_apply");
+            cx.machine.is_at(upto) || cx.group.is_witness() || planted::is(Bug::FreezeOvertakesApply);
         let Some(machine) = cx.machine.get_mut().filter(|_| is_at_slot) else {
             // The machine, or part of it, started ahead of the log.
             return Err(SnapshotError::Unready { upto });

@@ -14,7 +14,7 @@ use core::time::Duration;
 use super::stranger::{Sighting, insert_bounded};
 use crate::{
     core::{Message, Replica},
-    planted,
+    planted::{self, Bug},
     types::{ChosenMembership, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
 };
 
@@ -81,7 +81,7 @@ impl Screen {
         self.answered.remove(&node);
         let own = replica.chosen_membership();
         is_new(own)
-            && !planted::is("empty_nodes_bootstrap_again")
+            && !planted::is(Bug::EmptyNodesBootstrapAgain)
             && (own.membership.version == 0 || own.membership.member(node).is_some())
     }
 
@@ -134,7 +134,7 @@ impl Screen {
     /// Whether a peer's membership, chosen at `at`, comes from this group's bootstrap. `None` if it is too
     /// old to show that.
     fn origin_of(&self, own: &ChosenMembership, at: Slot, theirs: &Membership) -> Option<Origin> {
-        if planted::is("identity_not_checked") {
+        if planted::is(Bug::IdentityNotChecked) {
             return Some(Origin::Same);
         }
         let chosen = own.membership.identity();
@@ -183,7 +183,7 @@ impl Screen {
             self.answered.insert(from);
         }
         let (candidate, is_behind) = match *message {
-            _ if planted::is("empty_nodes_bootstrap_again") => return true,
+            _ if planted::is(Bug::EmptyNodesBootstrapAgain) => return true,
             Message::Canvass { chosen, .. } => {
                 // A replica that has accepted the entry may be needed to choose it again.
                 let lag = replica.lag().filter(|lag| !lag.holds_next);

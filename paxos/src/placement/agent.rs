@@ -31,7 +31,7 @@ use crate::{
     error::ChangeError,
     host::unwind::lock,
     node::{Group, Node},
-    planted,
+    planted::{self, Bug},
     service::Origin,
     types::{Change, GroupId, Membership},
 };
@@ -183,7 +183,7 @@ impl Agent {
     async fn step(&self, group: GroupId) -> Result<(), Failure> {
         // A change that was decided before a cancellation then has an outdated version once the move is sealed.
         let led = self.led(group);
-        let map = if planted::is("placement_trusts_stale_map") {
+        let map = if planted::is(Bug::PlacementTrustsStaleMap) {
             self.client.local()
         } else {
             self.client.read().await?
@@ -207,7 +207,7 @@ impl Agent {
             ReplicaStep::Open(opening) => return Ok(self.open(group, opening).await?),
             ReplicaStep::Receive { id, opening } => {
                 let free_bytes = self.free_bytes().await;
-                if !entry.fits(free_bytes) && !planted::is("placement_fills_target") {
+                if !entry.fits(free_bytes) && !planted::is(Bug::PlacementFillsTarget) {
                     Record::Refused { group, id, free_bytes }
                 } else if let Err(error) = self.open(group, opening).await {
                     self.refuse(group, id, &error.to_string())
@@ -269,7 +269,7 @@ impl Agent {
                 }
                 return Ok(group.change_membership(members.version, changes, false).await.map(drop)?);
             }
-            LeaderStep::Seal { id, .. } if planted::is("placement_does_not_seal") => (id, members),
+            LeaderStep::Seal { id, .. } if planted::is(Bug::PlacementDoesNotSeal) => (id, members),
             LeaderStep::Seal { id, changes } => {
                 (id, group.change_membership(members.version, changes, false).await?)
             }

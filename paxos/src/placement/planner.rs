@@ -21,7 +21,7 @@ use super::{
     voters::Health,
 };
 use crate::{
-    planted,
+    planted::{self, Bug},
     types::{GroupId, NodeId},
 };
 
@@ -119,7 +119,7 @@ impl<'a> Planner<'a> {
         for (group, entry) in &map.groups {
             planner.moving.extend((entry.moving.is_some() || entry.is_unconfirmed).then_some(*group));
             if let Some(moving) =
-                entry.moving.filter(|it| !it.is_cancelled && !planted::is("placement_forgets_moves"))
+                entry.moving.filter(|it| !it.is_cancelled && !planted::is(Bug::PlacementForgetsMoves))
             {
                 planner.count(entry, moving);
             }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::map::{GroupEntry, MAX_GROUPS, Map, Move, NodeEntry, Policy};
 use crate::{
     fence::Fence,
-    planted,
+    planted::{self, Bug},
     types::{GroupId, Member, Membership, NodeId, StorageId},
 };
 
@@ -345,7 +345,7 @@ impl GroupEntry {
         let target = self.target();
         self.unreleased.extend(self.voters.iter().copied().chain(target));
         self.unreleased.retain(|node| !voters.contains(node));
-        self.original.retain(|node| voters.contains(node) || planted::is("placement_bootstraps_again"));
+        self.original.retain(|node| voters.contains(node) || planted::is(Bug::PlacementBootstrapsAgain));
         self.preferred_leader.take_if(|node| !voters.contains(node));
         self.voters = voters;
         self.version = version;

@@ -7,7 +7,7 @@ use std::{vec, vec::Vec};
 use super::map::{GroupEntry, Map, Move};
 use crate::{
     fence::Fence,
-    planted,
+    planted::{self, Bug},
     types::{Change, Member, Membership, NodeId, Role, StorageId},
 };
 
@@ -65,7 +65,7 @@ pub(super) fn for_replica(
         if entry.original.contains(&node) && entry.initial.may_vote(node, storage) {
             Opening::Initial(entry.initial.clone())
         } else {
-            Opening::Join(entry.fence.filter(|_| !planted::is("placement_without_fence")))
+            Opening::Join(entry.fence.filter(|_| !planted::is(Bug::PlacementWithoutFence)))
         }
     };
     if entry.unreleased.contains(&node) {
@@ -114,7 +114,7 @@ pub(super) fn for_leader(map: &Map, entry: &GroupEntry, members: &Membership) ->
         (_, Some(node)) if members.member(node).is_none() => {
             Change::AddLearner { node, address: map.nodes.get(&node)?.address.clone() }
         }
-        (Some(node), Some(by)) if !planted::is("placement_promotes_first") => {
+        (Some(node), Some(by)) if !planted::is(Bug::PlacementPromotesFirst) => {
             Change::Replace { node, by, address: map.nodes.get(&by)?.address.clone() }
         }
         (_, Some(node)) => Change::Promote { node },

@@ -16,7 +16,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::{error::ReadError, host::unwind::lock, planted};
+use crate::{
+    error::ReadError,
+    host::unwind::lock,
+    planted::{self, Bug},
+};
 
 /// Half of the reads that a group admits under overload.
 const MAX_RUNNING: u32 = 32;
@@ -44,7 +48,7 @@ impl<T: Clone> SharedRead<T> {
         let mut last = self.last.lock().await;
         if let Some((number, result)) = &*last
             && (*number > earlier || result.as_ref().is_ok_and(is_current))
-            && !planted::is("watches_share_nothing")
+            && !planted::is(Bug::WatchesShareNothing)
         {
             return result.clone();
         }

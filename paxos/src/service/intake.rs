@@ -24,7 +24,7 @@ use super::{
 use crate::{
     error::ProposeError,
     host::unwind::lock,
-    planted,
+    planted::{self, Bug},
     sessions::{Call, Command, DEFERRED, Link, Outcomes},
     types::NodeId,
 };
@@ -104,7 +104,7 @@ impl Batch<'_> {
         }
         let error = match self.time_ms {
             _ if needed > self.active_version => match self.gate.refuse_version(needed) {
-                error if planted::is("invalid_call_blocks_batch") => error,
+                error if planted::is(Bug::InvalidCallBlocksBatch) => error,
                 error @ ProposeError::Invalid(_) => return Err(error),
                 // In a new group, all commands wait for the first version.
                 error if error == DEFERRED && self.active_version == 0 => OVERLOADED,

@@ -25,7 +25,7 @@ use crate::{
     core::Append,
     error::{ProposeError, ReadError},
     host::unwind::lock,
-    planted,
+    planted::{self, Bug},
     sessions::{Command, SessionId},
     typed::IF_DUE,
     types::Slot,
@@ -188,7 +188,7 @@ impl Term {
         }
         // Disks that hang are noticed only by writing, and the record of that outage must precede the command.
         if self.last_commit.is_none_or(|(at, _)| at.elapsed() > MAX_STALL)
-            && !planted::is("timer_trusts_idle_log")
+            && !planted::is(Bug::TimerTrustsIdleLog)
         {
             self.commit(self.no_op()).await?;
         }
@@ -299,14 +299,14 @@ impl Term {
         let missed = || Obstacle::Transient("other entries keep preceding its command".into());
         let hold = (self.hold + 2 * self.latency()).min(MAX_WAIT);
         self.hold = (2 * self.hold).min(MAX_WAIT);
-        let held = if planted::is("timer_does_not_hold_commands") { Duration::ZERO } else { hold };
+        let held = if planted::is(Bug::TimerDoesNotHoldCommands) { Duration::ZERO } else { hold };
         let after = group.hold_commands(held).await.ok_or_else(missed)?;
         let due = self.due_command(after, hold).await;
         let Ok(Some((timer, command))) = due else {
             group.hold_commands(Duration::ZERO).await;
             return due.map(|_| self.hold = MIN_HOLD);
         };
-        let substitute = if planted::is("timer_runs_twice") { command.clone() } else { self.no_op() };
+        let substitute = if planted::is(Bug::TimerRunsTwice) { command.clone() } else { self.no_op() };
         if !group.append(Append { after, command, substitute }).await {
             return Err(missed());
         }
@@ -336,7 +336,7 @@ impl Term {
             return Ok(None);
         };
         self.check_version(&timer)?;
-        let prefix = if planted::is("replicas_ask_their_timer") { IF_DUE } else { &[] };
+        let prefix = if planted::is(Bug::ReplicasAskTheirTimer) { IF_DUE } else { &[] };
         let entry = stamp(
             now_ms,
             fastrand::u64(..),

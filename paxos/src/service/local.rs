@@ -25,7 +25,7 @@ use crate::{
     error::ReadError,
     host::ON_STANDBY,
     node::{Group, Liveness, Read},
-    planted,
+    planted::{self, Bug},
     sessions::Batcher,
     typed::topics::Topic,
     types::Slot,
@@ -96,14 +96,14 @@ impl Endpoint for Local {
         // In this order, a command is either counted, or signalled, or both.
         let mut subscription = self.published.watchers.subscribe((self.topic_of)(&query))?;
         let (seen_runs, seen_hash) = after.and_then(|cursor| cursor.seen).unzip();
-        if planted::is("watch_misses_change") && seen_runs.is_some() {
+        if planted::is(Bug::WatchMissesChange) && seen_runs.is_some() {
             subscription.changed().await;
         }
         let share = self.evaluations.share(&query);
         loop {
             let (epoch, runs) = subscription.progress()?;
             match after {
-                None if !planted::is("watch_resumes_stale") => {
+                None if !planted::is(Bug::WatchResumesStale) => {
                     self.barrier.get(|_| false, || self.group.read_barrier()).await?;
                 }
                 Some(cursor) if cursor.epoch != epoch => {

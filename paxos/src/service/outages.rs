@@ -9,7 +9,10 @@ use super::{
     format::{Uptime, raise_after},
     gate::Gate,
 };
-use crate::{planted, types::Ballot};
+use crate::{
+    planted::{self, Bug},
+    types::Ballot,
+};
 
 /// Publishes the uptime at which each leader was last heard, in case this node succeeds it.
 pub(super) async fn note_lost_leaders(gate: &Gate) {
@@ -30,7 +33,7 @@ fn uptime_when_last_heard(gate: &Gate, leader: Ballot) -> Option<u64> {
     let state = gate.published.state();
     if !state.is_served_by(Some(leader))
         || gate.liveness.is_disk_stalled(leader.node)
-        || planted::is("idle_time_is_downtime")
+        || planted::is(Bug::IdleTimeIsDowntime)
     {
         return None;
     }
@@ -48,7 +51,7 @@ pub(super) async fn record_steps(gate: &Gate) {
         let state = gate.published.state();
         let began_ms = moment.now_ms.saturating_sub(moment.skipped_ms - skipped_ms);
         skipped_ms = moment.skipped_ms;
-        if state.version > 0 && gate.group.is_leader() && !planted::is("step_is_no_outage") {
+        if state.version > 0 && gate.group.is_leader() && !planted::is(Bug::StepIsNoOutage) {
             let uptime = Uptime::AtLeast(gate.uptime_ms(began_ms));
             // If this fails, the next leader's record includes the step.
             let _ = gate.group.propose_urgently(raise_after(uptime, state.version, moment.now_ms)).await;

@@ -31,7 +31,7 @@ use crate::{
     host::unwind::{caught, lock},
     node::{Group, Node, NodeError, Read},
     opaque::Opaque,
-    planted,
+    planted::{self, Bug},
     sessions::{Batcher, ClientOptions, Link, Proposer},
     state_machine::StateMachine,
     typed::{Service, decode_command, decode_query, topics::Topic},
@@ -98,7 +98,7 @@ impl<S: Service> Replica<S> {
         let (published, sender) = (machine.published.clone(), Arc::downgrade(&machine.applied));
         let is_on_disk = machine.persistent().is_some();
         let group = origin.start(node, group, machine).await?;
-        if is_on_disk && !planted::is("shutdown_without_checkpoint") {
+        if is_on_disk && !planted::is(Bug::ShutdownWithoutCheckpoint) {
             group.require_final_checkpoint();
         }
         if let Some(flag) = node.admits_clients.get() {

@@ -21,7 +21,7 @@ use super::{
     history::{Page, Position, Record},
 };
 use crate::{
-    planted,
+    planted::{self, Bug},
     sessions::Command,
     state_machine::{ApplyCommand, MachineError},
     typed::context::{Stamp, TOKENS_PER_MILLISECOND},
@@ -106,7 +106,7 @@ impl State {
         self.time_ms = self.time_ms.max(time_ms.min(MAX_TIME_MS));
         self.continuity.token =
             self.continuity.token.saturating_add(1).max(self.time_ms * TOKENS_PER_MILLISECOND);
-        if let Some(uptime) = outage.filter(|_| !planted::is("outage_goes_unnoticed")) {
+        if let Some(uptime) = outage.filter(|_| !planted::is(Bug::OutageGoesUnnoticed)) {
             self.end_outage(uptime, &before);
         }
         Ok(Some(Stamp { seed, ..self.stamp(0) }))

@@ -14,7 +14,10 @@ use super::{
     endpoint::{Cursor, Endpoint, hash},
     error::{Error, decode_answer},
 };
-use crate::{planted, typed::Service};
+use crate::{
+    planted::{self, Bug},
+    typed::Service,
+};
 
 /// Keeps a caller that retries at once from spinning.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -93,7 +96,7 @@ impl Waiter {
             sleep_until(time).await;
             self.retry_at = None;
         }
-        self.request.take_if(|_| planted::is("interrupted_watch_starts_again"));
+        self.request.take_if(|_| planted::is(Bug::InterruptedWatchStartsAgain));
         let request =
             self.request.get_or_insert_with(|| Request::spawn(self.endpoint.clone(), query, self.cursor));
         // If the task ends without an outcome, the initial one is right.

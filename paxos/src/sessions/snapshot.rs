@@ -26,7 +26,7 @@ use super::{
     wire::{Answer, SessionId},
 };
 use crate::{
-    planted,
+    planted::{self, Bug},
     state_machine::{MachineError, SnapshotSource},
     varint,
 };
@@ -55,7 +55,7 @@ pub(super) fn freeze(
     replies: &Replies,
     machine: Box<dyn SnapshotSource>,
 ) -> Box<dyn SnapshotSource> {
-    let table = if planted::is("session_table_not_in_snapshot") { &Table::new(limits) } else { table };
+    let table = if planted::is(Bug::SessionTableNotInSnapshot) { &Table::new(limits) } else { table };
     Box::new(Frozen {
         limits,
         clock_ms: table.clock_ms,

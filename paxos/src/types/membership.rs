@@ -13,7 +13,6 @@ pub use self::{
     change::{Change, ChangeRejection, MAX_ADDRESS_BYTES},
     identity::GroupIdentity,
 };
-use crate::planted;
 use crate::types::{Ballot, Entry, EntryKind, NodeId, Slot, StorageId};
 
 /// The maximum number of members in a group.
@@ -71,7 +70,7 @@ impl Member {
 
     /// Whether `storage` is the member's admitted disk, or none is recorded yet.
     pub fn admits(&self, storage: StorageId) -> bool {
-        self.storage.is_none_or(|admitted| admitted == storage) || planted::is("unadmitted_disk_counts")
+        self.storage.is_none_or(|admitted| admitted == storage)
     }
 }
 

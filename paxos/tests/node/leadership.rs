@@ -168,6 +168,7 @@ mod leases {
         assert_eq!(read(applied), None);
         group.query(Read::Lease, text("")).await.unwrap();
         assert_eq!((read(applied), read(applied.next())), (Some(text("a")), None));
+        assert_eq!(group.try_query(Read::Bounded { max_staleness: Duration::ZERO }, &text("")), None);
         assert_eq!(group.try_query(Read::Linearizable, &text("")), None);
         tokio::time::sleep(Duration::from_millis(10)).await;
         assert_eq!(read(applied), None);

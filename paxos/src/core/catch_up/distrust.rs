@@ -56,7 +56,7 @@ impl Base {
     }
 
     /// Records that the log of `peer` ends below `slot`.
-    pub(super) fn note_peer_behind(&mut self, (peer, storage): (NodeId, StorageId), slot: Slot) {
+    pub(crate) fn note_peer_behind(&mut self, (peer, storage): (NodeId, StorageId), slot: Slot) {
         let Some(distrust) =
             self.catch_up.distrust.as_mut().filter(|it| it.slot == slot && it.donors.is_none())
         else {

@@ -15,7 +15,7 @@ use crate::core::{
     status::FetchStatus,
     timeout::Timeout,
 };
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::snapshot::SnapshotHeader;
 use crate::types::{NodeId, Slot, StorageId, Time};
 
@@ -99,7 +99,7 @@ impl Fetching {
     /// Ends the open fetch, and makes its peer the last choice for the next one.
     fn abandon(&mut self) {
         let Some(Fetch { peer, .. }) = self.open.take() else { return };
-        if planted::is("hung_donor_is_asked_again") {
+        if planted::is(Bug::HungDonorIsAskedAgain) {
             return;
         }
         self.failed.retain(|failed| *failed != peer);
@@ -441,7 +441,7 @@ impl Base {
         if header.group != self.log.group() {
             return;
         }
-        if self.needs_snapshot_at(upto) || planted::is("install_moves_back") {
+        if self.needs_snapshot_at(upto) {
             self.install(header);
         } else {
             self.on_spare_snapshot(upto);

@@ -52,7 +52,7 @@ use super::{
     role::Role,
     transition::Transition,
 };
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{Membership, NodeId, Quarantine, Slot, StorageId, Time};
 
 /// What a replica knows about the past of its group. It is sent to peers and saved by the driver.
@@ -130,7 +130,7 @@ impl Observer {
     }
 
     fn lost_by(&self, voter: AcceptorId) -> Option<DurableState> {
-        self.evidence.voters.get(voter)?.lost.filter(|_| !planted::is("rolled_back_counts"))
+        self.evidence.voters.get(voter)?.lost.filter(|_| !planted::is(Bug::RolledBackCounts))
     }
 
     /// Whether the peer was rolled back, or is on the other side of a fork.
@@ -287,7 +287,7 @@ impl Replica {
         }
         if let Some(slot) = base.observer.evidence.lineage.first_difference(&lineage)
             && base.log.members().member(sender.0).is_some()
-            && !planted::is("fork_ignored")
+            && !planted::is(Bug::ForkIgnored)
         {
             base.on_fork(sender, slot, &voters);
             return self.exclude(sender);
@@ -303,7 +303,7 @@ impl Replica {
             // Let the sender check itself.
             base.send_evidence(sender.0);
         }
-        if voters.version() != version || planted::is("evidence_not_shared") {
+        if voters.version() != version || planted::is(Bug::EvidenceNotShared) {
             // A voter may have discarded its state between the two memberships.
             return;
         }
@@ -353,7 +353,7 @@ impl Replica {
     /// Restores the evidence that an earlier incarnation saved. Call this before the first `step`.
     pub(crate) fn restore_evidence(&mut self, saved: Evidence) {
         let base = &mut self.base;
-        if saved.addressee == Some(base.identity.storage) && !planted::is("evidence_not_restored") {
+        if saved.addressee == Some(base.identity.storage) && !planted::is(Bug::EvidenceNotRestored) {
             base.observer.evidence = saved;
             base.observer.evidence.voters.on_membership(base.log.members());
         }

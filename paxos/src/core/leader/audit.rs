@@ -2,7 +2,7 @@
 
 use super::Leader;
 use crate::core::{Base, alarm::Alarm, message::Message, report::LogHash, transition::Transition};
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{Member, NodeId, Quarantine};
 
 impl Leader {
@@ -22,7 +22,7 @@ impl Leader {
         let Some(progress) = self.peers.get_mut(peer) else {
             return Transition::Stay;
         };
-        if !theirs.is_known() || theirs.slot < progress.compared.slot || planted::is("hash_mismatch_ignored")
+        if !theirs.is_known() || theirs.slot < progress.compared.slot || planted::is(Bug::HashMismatchIgnored)
         {
             return Transition::Stay;
         }
@@ -45,7 +45,7 @@ impl Leader {
             let agrees = |voter: &Member| {
                 self.voter_satisfies(base, voter, |peer| peer.compared == wanted, own == wanted)
             };
-            base.log.members().is_quorum(agrees) != planted::is("majority_is_quarantined")
+            base.log.members().is_quorum(agrees) != planted::is(Bug::MajorityIsQuarantined)
         };
         let is_right = |compared: &LogHash| compared.slot == own.slot && has_quorum(compared.hash);
         let compared = self.peers.iter().map(|peer| peer.compared);

@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 
 use super::{Leader, progress::Progress, stage::ChangeRequest};
 use crate::core::Base;
-use crate::planted;
 use crate::types::{ChangeRejection, GroupIdentity, Member, Membership, NodeId, Role, StorageId};
 
 /// How far above all known rounds a member with a new disk starts, so that it never reuses a ballot. With its
@@ -21,7 +20,7 @@ impl Leader {
     pub(super) fn leaving(&self, base: &Base, next: &Membership) -> Vec<NodeId> {
         let members = base.log.members().members.iter().map(|member| member.node);
         let leaves = members
-            .filter(|node| next.member(*node).is_none() && !planted::is("removal_without_drain"))
+            .filter(|node| next.member(*node).is_none())
             .filter(|node| *node == base.identity.node || self.is_alive(base, *node));
         leaves.collect()
     }
@@ -81,10 +80,10 @@ impl Leader {
     fn has_caught_up(&self, base: &Base, node: NodeId) -> bool {
         let is_current = |peer: &Progress| {
             let has_state = peer.has_state && peer.known_chosen >= peer.missed.max(base.log.trimmed());
-            (has_state || planted::is("promotion_without_state"))
+            has_state
                 && base.log.chosen().since(peer.holds()) <= base.max_ahead()
-// A tombstone far beyond this log would keep the member out of elections.
-&& peer.last_stored.since(self.next) <= base.max_ahead()
+                // A tombstone far beyond this log would keep the member out of elections.
+                && peer.last_stored.since(self.next) <= base.max_ahead()
         };
         node == base.identity.node || self.peers.get(node).is_some_and(is_current)
     }
@@ -131,9 +130,7 @@ impl Leader {
         let mut member = before.clone();
         if base.config.readmit && !member.admits(storage) {
             member.storage = Some(storage);
-            if !planted::is("first_round_ignored") {
-                member.first_round = next_first_round(base);
-            }
+            member.first_round = next_first_round(base);
         }
         if base.config.promote_learners && (member.storage == Some(storage) || !base.config.pin_storages) {
             member.role = Role::Voter;

@@ -5,7 +5,6 @@ use core::time::Duration;
 
 use super::Leader;
 use crate::core::{Base, io::Receivers, message::Message};
-use crate::planted;
 use crate::types::{Ballot, Member, NodeId, Time};
 
 /// The number of recent heartbeats whose send times are retained.
@@ -80,7 +79,7 @@ impl Leader {
             if peer.contact.is_overdue(base) {
                 peer.missed = chosen;
             }
-            let is_silent = peer.contact.is_overdue(base) && !planted::is("membership_sent_once");
+            let is_silent = peer.contact.is_overdue(base);
             if !peer.contact.is_heard || is_silent {
                 silent.push(peer.node);
             }

@@ -53,7 +53,7 @@ use super::{
     status::PeerStatus,
     transition::Transition,
 };
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{Accepted, Ballot, Entry, Member, Membership, NodeId, Slot, Time};
 
 /// The state that only a leader has. Invariant: `start <= chosen + 1 <= next`.
@@ -253,7 +253,7 @@ impl Leader {
             let (storage, missed) = (Some(storage), base.log.chosen());
             *peer = Progress { storage, missed, ..Progress::new(from, self.start, 0, base.now) };
         }
-        if pulse.round > peer.contact.answered && !planted::is("restarted_voter_is_ignored") {
+        if pulse.round > peer.contact.answered && !planted::is(Bug::RestartedVoterIsIgnored) {
             peer.note_incarnation(&pulse);
         }
         // A heartbeat whose send time is no longer retained is too old to extend the lease.
@@ -264,7 +264,7 @@ impl Leader {
             peer.heartbeat_answered(pulse.round, pulse.received, now) || peer.sending.learning.is_some();
         let contact = &mut peer.contact;
         contact.granted = contact.granted.max(granted);
-        if pulse.leased && planted::is("lease_from_arrival") {
+        if pulse.leased && planted::is(Bug::LeaseFromArrival) {
             contact.granted = Some(now);
         }
         if pulse.round >= contact.answered {
@@ -311,23 +311,15 @@ impl Leader {
         if own_voted && slot <= base.applying.applied_earlier.min(self.inherited) {
             return true;
         }
-        let members = base.log.electorate();
-        let mut votes = 0;
-        members.is_quorum(|voter| {
-            let voted = self.voter_satisfies(base, voter, |peer| peer.voted(slot), own_voted);
-            votes += usize::from(voted);
-            voted
-        }) || (planted::is("quorum_too_small") && votes + 1 == members.quorum())
+        base.log
+            .electorate()
+            .is_quorum(|voter| self.voter_satisfies(base, voter, |peer| peer.voted(slot), own_voted))
     }
 
     /// Updates the window after the commit index advanced by one slot, and schedules notifying the peers.
     fn on_chosen(&mut self, base: &mut Base, newly: NewlyChosen) {
         let NewlyChosen { slot, bytes, changes_members } = newly;
-        if slot >= self.next {
-            self.next = slot.next();
-        } else {
-            self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
-        }
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
         self.delays.on_chosen(base, slot.next() < self.next);
         if changes_members {
             self.on_change_chosen(base);
@@ -346,9 +338,7 @@ impl Leader {
             // A leader with a higher ballot exists and may be far ahead.
             return Transition::Follow(None);
         }
-        if newly.last().is_some_and(|newly| newly.slot >= self.next)
-            && !planted::is("leader_skips_learned_slot")
-        {
+        if newly.last().is_some_and(|newly| newly.slot >= self.next) {
             // Replication would send the entry at this ballot, without the promises that a proposal needs.
             return Transition::Follow(None);
         }

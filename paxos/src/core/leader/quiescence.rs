@@ -16,7 +16,7 @@
 
 use super::Leader;
 use crate::core::Base;
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::NodeId;
 
 /// A leader's progress towards quiescence.
@@ -58,7 +58,7 @@ impl Leader {
         self.peers.iter().all(|peer| {
             let in_sync = base.nodes.is_alive(peer.node) && peer.is_in_sync(base.log.chosen());
             base.nodes.is_down(peer.node) || in_sync
-        }) || planted::is("quiesces_without_confirmation")
+        }) || planted::is(Bug::QuiescesWithoutConfirmation)
     }
 
     /// Sends the periodic heartbeat, or asks the peers to quiesce if the group has been idle for long enough.
@@ -91,7 +91,7 @@ impl Leader {
         let Some(asked_in) = self.quiescence.asked_in else { return };
         let mut awake = self.peers.iter().filter(|peer| peer.contact.quiesced_in < asked_in);
         let all_quiesced = awake.all(|peer| base.nodes.is_down(peer.node));
-        if self.is_idle(base) && (all_quiesced || planted::is("quiesces_without_confirmation")) {
+        if self.is_idle(base) && (all_quiesced || planted::is(Bug::QuiescesWithoutConfirmation)) {
             self.quiescence.is_quiesced = true;
         }
     }

@@ -32,7 +32,6 @@ use crate::core::{
     report::AcceptorId,
     requests::{Endorsement, ReadRounds, Requester},
 };
-use crate::planted;
 use crate::types::{Slot, Time};
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -76,8 +75,7 @@ impl Leader {
         let is_endorsed =
             self.reads.endorsed.take() == Some((sender, Endorsement { ballot: self.ballot, request }));
         let is_sender = |peer: &Progress| peer.node == node && peer.storage == Some(storage);
-        let suffices = || self.knows_read_index(base) && self.is_confirmed(base, is_sender);
-        if is_endorsed && (suffices() || planted::is("endorsement_always_suffices")) {
+        if is_endorsed && self.knows_read_index(base) && self.is_confirmed(base, is_sender) {
             self.grant_read(base, requester, base.log.chosen());
         } else if self.reads.waiting.len() < base.config.max_pending_reads {
             self.reads.waiting.push(requester);
@@ -91,8 +89,7 @@ impl Leader {
     fn knows_read_index(&self, base: &Base) -> bool {
         let lacks_promises =
             matches!(self.reconfiguration.stage, Stage::Chosen { .. } | Stage::Leaving { .. });
-        (base.log.chosen() >= self.inherited || planted::is("read_before_inherited"))
-            && (!lacks_promises || planted::is("read_before_new_promises"))
+        base.log.chosen() >= self.inherited && !lacks_promises
     }
 
     /// Whether this node and the peers that satisfy `confirms` are a quorum of every membership in play.
@@ -169,12 +166,11 @@ impl Leader {
     /// Completes the rounds that a quorum has answered.
     pub(super) fn confirm_reads(&mut self, base: &mut Base) {
         while let Some((heartbeat, _)) = self.reads.rounds.oldest()
-            && (self.is_confirmed(base, |peer| peer.contact.answered >= heartbeat)
-                || planted::is("read_without_quorum"))
+            && self.is_confirmed(base, |peer| peer.contact.answered >= heartbeat)
             && let Some(Round { index, requesters, .. }) = self.reads.rounds.end_oldest()
         {
             // The current voters cannot tell what another leader has had chosen up to their membership entry.
-            let floor = if planted::is("read_below_membership") { index } else { base.log.membership().at };
+            let floor = base.log.membership().at;
             for requester in requesters {
                 self.grant_read(base, requester, index.max(floor));
             }

@@ -27,7 +27,7 @@ use crate::core::{
     requests::Requester,
     transition::Transition,
 };
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{ChangeRejection, Entry, Membership, NodeId, Slot};
 
 /// Membership change requests: validation, draining and the reply.
@@ -122,7 +122,7 @@ impl Leader {
                 break;
             }
             let found = self.reconfiguration.promises.take_found(self.next);
-            if planted::is("hole_not_filled") && found.is_none() {
+            if planted::is(Bug::HoleNotFilled) && found.is_none() {
                 self.next = self.next.next();
                 continue;
             }
@@ -148,9 +148,7 @@ impl Leader {
         self.add_peers(base, &next);
         // The new members must receive the entry too.
         base.poll_addresses();
-        if !planted::is("barrier_skipped") {
-            self.reconfiguration.stage = Stage::Proposed(next, drain);
-        }
+        self.reconfiguration.stage = Stage::Proposed(next, drain);
     }
 
     pub(super) fn add_peers(&mut self, base: &Base, members: &Membership) {
@@ -169,9 +167,7 @@ impl Leader {
         let own = base.own();
         let (before, latest) = (base.log.memberships.previous().clone(), base.log.membership().clone());
         let (at, current) = (latest.at, latest.membership);
-        let stays = |node| {
-            node == own.0 || !current.has_moved(node, &before) || planted::is("moved_voter_has_promised")
-        };
+        let stays = |node| node == own.0 || !current.has_moved(node, &before);
         self.reconfiguration.promises.keep(stays);
         for peer in self.peers.iter_mut() {
             if before.member(peer.node).is_none() {
@@ -187,8 +183,7 @@ impl Leader {
         }
         let gone = self.peers.remove_others(&current).collect();
         let may_lead = current.may_vote(own.0, own.1);
-        self.reconfiguration.stage = if planted::is("new_voters_not_asked") || planted::is("barrier_skipped")
-        {
+        self.reconfiguration.stage = if planted::is(Bug::NewVotersNotAsked) {
             Stage::Steady
         } else if may_lead {
             Stage::Chosen { before, ask_at: base.now }
@@ -271,7 +266,7 @@ impl Leader {
         let own = base.identity.node;
         for (voter, from) in asked.into_iter().filter(|(voter, _)| *voter != own) {
             let send =
-                if planted::is("prepare_waits_for_own_disk") { Base::send_when_durable } else { Base::send };
+                if planted::is(Bug::PrepareWaitsForOwnDisk) { Base::send_when_durable } else { Base::send };
             send(base, voter, Message::Prepare { ballot: self.ballot, from, released: None });
         }
     }

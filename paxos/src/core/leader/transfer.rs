@@ -17,7 +17,6 @@ use crate::core::{
     rejection::TransferRejection,
     transition::Transition,
 };
-use crate::planted;
 use crate::types::{NodeId, Role, Slot, Time};
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -49,7 +48,7 @@ impl TransferState {
     }
 
     pub(super) fn has_released_lease(&self) -> bool {
-        self.is_released && !planted::is("take_over_keeps_lease")
+        self.is_released
     }
 
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {

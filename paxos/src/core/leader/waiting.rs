@@ -8,7 +8,7 @@
 use super::Leader;
 use crate::{
     core::Base,
-    planted,
+    planted::{self, Bug},
     types::{Slot, Time},
 };
 
@@ -31,10 +31,10 @@ impl Leader {
         self.wait.take_if(|wait| wait.slot != slot || wait.transferred < transferred);
         let wait = self.wait.get_or_insert(Wait { slot, transferred, since: base.now });
         base.now.since(wait.since) >= base.stall_timeout() * 2
-            && !(planted::is("leader_waits_forever")
-                || planted::is("restarted_voter_is_ignored")
-                || planted::is("prepare_waits_for_own_disk")
-                || planted::is("stalled_leader_stays"))
+            && !(planted::is(Bug::LeaderWaitsForever)
+                || planted::is(Bug::RestartedVoterIsIgnored)
+                || planted::is(Bug::PrepareWaitsForOwnDisk)
+                || planted::is(Bug::StalledLeaderStays))
     }
 
     pub(crate) const fn restart_wait(&mut self) {

@@ -18,7 +18,7 @@ use super::{
     io::{PersistId, Start},
     report::DurableState,
 };
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::snapshot::SnapshotHeader;
 use crate::types::{
     Accepted, Ballot, ChosenMembership, EntryKind, GroupId, HardState, Membership, NodeId, Quarantine, Slot,
@@ -118,7 +118,7 @@ impl Log {
 
     /// The membership that votes on the slot after the commit index.
     pub(super) fn electorate(&self) -> &Membership {
-        if planted::is("old_quorum_after_change") { self.memberships.previous() } else { self.members() }
+        if planted::is(Bug::OldQuorumAfterChange) { self.memberships.previous() } else { self.members() }
     }
 
     /// Whether the current membership is unknown because its entry is damaged. The commit index must not
@@ -281,16 +281,6 @@ impl Log {
         self.write_hard_state();
     }
 
-    /// Promises this node's own ballot as a candidate.
-    pub(super) fn promise_own(&mut self, ballot: Ballot) {
-        if planted::is("own_ballot_not_durable") {
-            self.promised = ballot;
-            self.note_ballot(ballot);
-        } else {
-            self.promise(ballot);
-        }
-    }
-
     /// Stores and writes an entry above the commit index. The caller must have checked that its ballot may be
     /// accepted or that it is chosen.
     pub(super) fn put(&mut self, slot: Slot, accepted: Accepted) {
@@ -358,7 +348,7 @@ impl Log {
 
     /// Drops the memberships that no future snapshot needs, now that `slot` is applied.
     pub(super) fn forget_memberships_below(&mut self, slot: Slot) {
-        if !planted::is("old_quorum_after_change") {
+        if !planted::is(Bug::OldQuorumAfterChange) {
             self.memberships.forget_below(slot);
         }
     }
@@ -377,7 +367,7 @@ impl Log {
     pub(super) fn install(&mut self, upto: Slot, membership: ChosenMembership) -> bool {
         // A snapshot that repairs damage may be below the commit index.
         let is_ahead = upto > self.chosen;
-        if is_ahead && !planted::is("install_keeps_window") {
+        if is_ahead {
             self.window.skip_to(upto);
         }
         self.know_chosen(upto);

@@ -5,7 +5,7 @@ use core::{fmt, time::Duration};
 
 use super::penalties::Offense;
 use crate::core::Base;
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{Ballot, NodeId, Time};
 
 /// An announcement explains only a leader change within this many election timeouts.
@@ -148,7 +148,7 @@ impl Base {
 
     /// Penalizes a node that is alive now, if it has been away.
     pub(crate) fn penalize_outage(&mut self, node: NodeId) {
-        if self.nodes.take_outage(node) && !planted::is("flapping_is_forgiven") {
+        if self.nodes.take_outage(node) && !planted::is(Bug::FlappingIsForgiven) {
             self.penalize(node, Offense::Outage);
         }
     }

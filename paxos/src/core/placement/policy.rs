@@ -11,7 +11,7 @@ use super::{
     signal::Trial,
 };
 use crate::core::config::Config;
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{GroupId, NodeId, Slot, Time};
 
 /// If a node that took over for latency is itself the slowest within this many election timeouts, the load of
@@ -226,7 +226,7 @@ impl Policy {
                 *latency = latency.or(self.pace.average());
                 is_outpaced || !view.priorities().eq(among.iter().copied())
             }
-            _ if is_outpaced && view.is_on_probation() && !planted::is("load_rotates_leaders") => {
+            _ if is_outpaced && view.is_on_probation() && !planted::is(Bug::LoadRotatesLeaders) => {
                 let latency = self.pace.average().unwrap_or_default().max(self.pace.current(view.now));
                 self.tolerance = Some(Tolerance::Overloaded { latency, last_seen: view.now });
                 self.rivals.clear();
@@ -283,7 +283,7 @@ impl Policy {
 
     /// The rule for a leader whose disk does not work.
     fn evacuate(&mut self, view: &View<'_>) -> Decision {
-        let must_go = view.disk == Disk::Stalled && !planted::is("stalled_leader_stays");
+        let must_go = view.disk == Disk::Stalled && !planted::is(Bug::StalledLeaderStays);
         let handover = self.rescuer(view).filter(|_| must_go).map(|node| (node, HandoverReason::DiskStalled));
         Decision { surveys: self.surveys(view, |_, _| Some(Trial::WithoutLeader)), handover }
     }
@@ -357,7 +357,7 @@ impl Policy {
         };
         let rivals = self.eligible(&view.voters).filter(|(voter, _)| may_lead(voter));
         if !rivals.clone().any(|(_, rival)| rival.is_faster(100, view.config))
-            || planted::is("slow_leader_stays")
+            || planted::is(Bug::SlowLeaderStays)
         {
             return None;
         }

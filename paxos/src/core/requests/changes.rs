@@ -9,7 +9,7 @@ use crate::core::{
     io::{Output, Token},
     message::Message,
 };
-use crate::planted;
+use crate::planted::{self, Bug};
 use crate::types::{Ballot, Change, ChangeRejection, Membership, NodeId, Time};
 
 /// Maximum number of changes that are forwarded to the leader, and of those that await confirmation.
@@ -102,8 +102,8 @@ impl Base {
 
     fn confirm_changes(&mut self) {
         if self.is_membership_confirmed()
-            || planted::is("change_answered_early")
-            || planted::is("placement_does_not_seal")
+            || planted::is(Bug::ChangeAnsweredEarly)
+            || planted::is(Bug::PlacementDoesNotSeal)
         {
             for (requester, result) in core::mem::take(&mut self.requests.unconfirmed) {
                 self.answer_change(requester, result);

@@ -19,7 +19,7 @@ pub(crate) struct Endorsement {
 }
 
 impl Endorsement {
-    pub(super) fn message(self) -> Message {
+    pub(crate) fn message(self) -> Message {
         let fields = [self.ballot.round, self.ballot.node.0, self.request].map(u64::to_le_bytes);
         Extension::Endorsement.message(vec![Vec::from(fields.as_flattened()).into()])
     }

@@ -11,7 +11,6 @@ use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use crate::core::Config;
-use crate::planted;
 use crate::types::Time;
 
 /// Maximum number of rounds in flight. It is below the number of heartbeats whose send times a leader retains,
@@ -80,8 +79,7 @@ impl<T> ReadRounds<T> {
     /// Ends the rounds up to `number`. An answer to one round is valid for the earlier ones, whose reads had
     /// all begun when it was sent.
     pub(crate) fn end_upto(&mut self, number: u64) -> impl Iterator<Item = T> {
-        let ends =
-            move |round: &mut Round<T>| round.number <= number || planted::is("reply_ends_later_reads");
+        let ends = move |round: &mut Round<T>| round.number <= number;
         core::iter::from_fn(move || Some(self.0.pop_front_if(ends)?.reads))
     }
 }

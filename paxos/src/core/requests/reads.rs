@@ -11,7 +11,6 @@ use crate::core::{
     message::Message,
     rejection::Rejection,
 };
-use crate::planted;
 use crate::types::{Incarnation, Slot, Time};
 
 /// Pending reads.
@@ -22,7 +21,7 @@ pub(crate) struct Reads {
     waiting: Vec<Token>,
     /// The unanswered `ReadIndex` requests to the current leader, by request id.
     requests: ReadRounds<Vec<Token>>,
-    /// The last request id. It starts above the ids of earlier incarnations, so that replies to those are
+    /// The last request id. It starts far from the ids of other incarnations, so that replies to those are
     /// ignored.
     last_request_id: u64,
     /// When to retransmit the last request, whose reply answers all of `requests`.
@@ -31,7 +30,11 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub(super) fn new(incarnation: Incarnation) -> Self {
-        Self { last_request_id: incarnation.0 << 20, ..Self::default() }
+        // The golden ratio spreads consecutive incarnations, and the shift leaves space for counting.
+        Self {
+            last_request_id: incarnation.0.wrapping_sub(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1,
+            ..Self::default()
+        }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -110,8 +113,7 @@ impl Base {
         let request = reads.last_request_id;
         self.requests.reads.ask_at = self.retry_at();
         // The leader decides whether the two are a quorum. This check only saves a useless message.
-        if (self.log.members().quorum() == 2 && self.is_voter()) || planted::is("endorsement_always_suffices")
-        {
+        if self.log.members().quorum() == 2 && self.is_voter() {
             debug_assert!(self.log.promised() <= ballot, "a higher promise ends the following of a leader");
             self.send(ballot.node, Endorsement { ballot, request }.message());
         }
@@ -145,6 +147,14 @@ impl Base {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_busy_replica_does_not_reach_the_request_ids_of_its_successors() {
+        let first = |number| Reads::new(Incarnation(number)).last_request_id;
+        for distance in (1..1_000).chain((10..60).map(|bits| 1 << bits)) {
+            assert!(first(7).abs_diff(first(7 + distance)) > 1 << 48);
+        }
+    }
 
     #[test]
     fn cancelled_reads_do_not_accumulate_without_a_quorum() {

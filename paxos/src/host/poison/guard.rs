@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     host::{metadata::GroupMetadata, store, unwind::lock},
-    planted,
+    planted::{self, Bug},
     poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
     snapshot::{Metadata, SnapshotError},
     state_machine::{ApplyCommand, MachineError},
@@ -135,7 +135,7 @@ impl Guard {
         let pause_at = progress.repeated_failure().filter(|_| !progress.has_paused);
         let is_restart = store.is_some() && stored > Slot::ZERO;
         let is_exact = progress.exact_in_boot == Some(boot);
-        if is_restart && !is_exact && !planted::is("lagging_progress_is_trusted") {
+        if is_restart && !is_exact && !planted::is(Bug::LaggingProgressIsTrusted) {
             progress.unrecorded = Slot::MAX;
         }
         Ok(Self {
@@ -406,7 +406,7 @@ impl Guard {
     /// they need no record.
     pub(crate) fn adopt(&self, skips: &BTreeSet<Skip>) {
         let mut state = lock(&self.state);
-        if !skips.is_subset(&state.skips.decided) && !planted::is("returning_replica_misses_skip") {
+        if !skips.is_subset(&state.skips.decided) && !planted::is(Bug::ReturningReplicaMissesSkip) {
             self.gate.close();
             skips.iter().for_each(|skip| state.skips.decide(*skip));
         }
@@ -415,7 +415,7 @@ impl Guard {
     /// Makes this replica ask for the decisions that a removed one has acknowledged. Its peers see the same disk and
     /// connection, so they would not repeat them.
     pub(crate) fn expect_decisions(&self) {
-        if !planted::is("returning_replica_misses_skip") {
+        if !planted::is(Bug::ReturningReplicaMissesSkip) {
             self.gate.close();
         }
     }

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration, vec::Vec};
 
 use crate::{
     host::audit::Match,
-    planted,
+    planted::{self, Bug},
     state_machine::interpreter::{Command, Interpreter},
     types::{Member, Membership, NodeId, Role, Slot},
     wire::audit::Standing,
@@ -132,7 +132,7 @@ impl Situation<'_> {
         };
         let rank = |node| {
             let standing = self.standings.get(&node).filter(|it| !it.awaits_repair)?;
-            let right_upto = self.right_upto(standing).filter(|_| !planted::is("any_standby_takes_over"));
+            let right_upto = self.right_upto(standing).filter(|_| !planted::is(Bug::AnyStandbyTakesOver));
             Some((right_upto, self.support(standing.version), Reverse(node)))
         };
         let is_best =

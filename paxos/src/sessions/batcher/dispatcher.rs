@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     error::ProposeError,
-    planted,
+    planted::{self, Bug},
     sessions::{
         client::{
             ALLOWANCE_PER_BYTE, ClientOptions, GRACE, SessionError, back_off, is_permanent, misfit,
@@ -473,7 +473,7 @@ impl Dispatcher {
             Err(error) if error == DEFERRED && is_first => {
                 return self.unsettled.push_back(Sent { status: Status::Deferred, ..sent });
             }
-            Err(error) if error.is_definite() || planted::is("call_in_doubt_is_not_cancelled") => {
+            Err(error) if error.is_definite() || planted::is(Bug::CallInDoubtIsNotCancelled) => {
                 return self.unsettled.push_back(sent);
             }
             Err(_) if is_first => return self.unsettled.push_back(Sent { status: Status::InDoubt, ..sent }),
@@ -497,7 +497,7 @@ impl Dispatcher {
             if sent.sequence < self.last_executed || sent.status.is_in_doubt() {
                 self.last_executed = self.last_executed.max(sent.sequence);
                 self.give_up(sent);
-            } else if planted::is("retry_loses_its_place") {
+            } else if planted::is(Bug::RetryLosesItsPlace) {
                 self.queue.push(sent.call);
             } else {
                 self.queue.push_front(sent.call);

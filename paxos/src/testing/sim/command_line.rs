@@ -43,9 +43,11 @@ Runs simulated clusters under faults and checks the protocol's invariants.
     [--seeds N] [--from S]    run N seeds (default 100), starting at S (default 1)
     --seed S [--trace]        run one seed; --trace prints every event
     --seed S --shrink         find a smaller run that fails in the same way as seed S
-    --sweep NAME [--sample N] try every two faults and a death at the messages of the operations whose names start
+    --sweep NAME [--sample N] try faults and a death at the messages of the operations whose names start
                               with NAME, or of `all`; --sample tries only about one of N schedules
-    --schedule S [--trace]    run one schedule of the sweep
+    --schedule S [--trace]    run one schedule of the sweep, such as remove-2of5+leases+witness5,7:hold,9:split2+3,kill1:
+                              an operation on the first, second or last voter, faults before the messages that
+                              --trace numbers, and a death. Neither of these two uses --nodes, --faults or the like
 
     --nodes N        always N nodes instead of 1 to 5
     --groups N       always N groups on the nodes' disks instead of 1 to 3

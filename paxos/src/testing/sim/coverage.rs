@@ -183,6 +183,7 @@ events! {
     SkippedWithoutForce = "every member had evidence that a poison command was never acknowledged",
     SkipRefused = "an acknowledged command failed on replay, and was not skipped",
     RejoinedBesideStaleVoters = "a removed replica rejoined and met only voters that had missed its removal",
+    ReadDirectly = "a read was answered without a cycle of the host",
 }
 
 /// How often each event occurred.

@@ -1,6 +1,6 @@
 //! The parameters of a run, which are drawn from its seed.
 
-use core::{fmt::Write, time::Duration};
+use core::{fmt::Write, ops::Range, time::Duration};
 use std::{string::String, vec::Vec};
 
 use super::{
@@ -72,8 +72,8 @@ pub(super) struct Plan {
     pub(super) nodes: usize,
     /// Nodes that are not initial members.
     pub(super) spares: usize,
-    /// How many of the initial members are witnesses. They have the highest ids.
-    pub(super) witnesses: usize,
+    /// The initial members that are witnesses.
+    pub(super) witnesses: Range<usize>,
     pub(super) groups: usize,
     pub(super) config: Config,
     pub(super) faults: FaultSet,
@@ -151,7 +151,8 @@ impl Plan {
         let spares = if faults.has(Fault::Reconfiguration) { drawn } else { 0 };
         let clock_rates = (0..nodes + spares)
             .map(|_| {
-                let drawn = random.between(950, 1_050);
+                // Most clocks are at the limits that leases allow.
+                let drawn = random.between(800, 1_200).clamp(950, 1_050);
                 if faults.has(Fault::Drift) { drawn } else { 1_000 }
             })
             .collect();
@@ -166,7 +167,7 @@ impl Plan {
             mode,
             nodes,
             spares,
-            witnesses: 0,
+            witnesses: 0..0,
             groups,
             config,
             faults,
@@ -209,12 +210,12 @@ impl Plan {
     /// Gives witnesses to a quarter of the runs that can have them.
     pub(super) fn draw_witnesses(&mut self, random: &mut Random) {
         if self.nodes >= 3 && self.config.snapshots && self.config.pin_storages && random.chance(250) {
-            self.witnesses = 1 + random.index((self.nodes - 1) / 2);
+            self.witnesses = self.nodes - 1 - random.index((self.nodes - 1) / 2)..self.nodes;
         }
     }
 
     pub(super) fn is_witness(&self, node: usize) -> bool {
-        (self.nodes - self.witnesses..self.nodes).contains(&node)
+        self.witnesses.contains(&node)
     }
 
     pub(super) const fn heartbeat(&self) -> u64 {

@@ -8,7 +8,6 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_MEMBERS, Member, Membership, Role, address};
-use crate::planted;
 use crate::types::NodeId;
 
 /// Maximum number of removed node ids that a membership records.
@@ -228,9 +227,7 @@ impl Membership {
         let address = valid(node, address)?;
         if member.address != address {
             member.address = address;
-            if !planted::is("rounds_reused_after_move") {
-                member.first_round = first_round;
-            }
+            member.first_round = first_round;
         }
         Ok(())
     }

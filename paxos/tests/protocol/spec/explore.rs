@@ -12,7 +12,7 @@ use super::{
 };
 
 /// These actions only state facts, which forbid no other step. Each is taken once, as early as possible.
-const EAGER: [&str; 3] = ["report", "support", "acknowledge"];
+const EAGER: [&str; 4] = ["report", "support", "acknowledge", "learn_from_leader"];
 
 #[derive(Clone, Copy)]
 pub(super) struct Instance {
@@ -207,8 +207,9 @@ impl Model for Explorer {
         if state.cells == *cells {
             return None;
         }
-        // Only a node's own steps enable its eager ones, and both have the node as their first argument.
-        for eager in self.eager.iter().filter(|eager| eager.arguments[0] == step.arguments[0]) {
+        // Apart from time, only the steps of a node or ballot enable its eager ones. It is the first argument of both.
+        let is_tick = self.specification.actions[step.action].name == "tick";
+        for eager in self.eager.iter().filter(|eager| is_tick || eager.arguments[0] == step.arguments[0]) {
             if state.allows(eager) {
                 state.take(eager);
             }

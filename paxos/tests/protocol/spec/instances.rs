@@ -20,6 +20,7 @@ fn changes(action: &str, arguments: &[u64]) -> bool {
         ("propose", &[ballot, slot, entry, _, adopted]) => {
             adopted > 0 || entry == ballot + 1 || [slot, entry] == [1, 1]
         }
+        ("lead" | "leader_learns", [_, 1, _]) => true,
         _ => writes(action, arguments),
     }
 }
@@ -48,10 +49,10 @@ const LEASE_AFTER_REPLACEMENT: Instance = Instance {
     includes: |action, arguments| match (action, arguments) {
         ("promise", [0, 2]) | ("vote" | "grant", [2, ..]) => false,
         ("propose", [1, slot, entry, ..]) => [*slot, *entry] == [1, 1],
-        ("grant" | "expire", [_, 1]) | ("hold_lease", [1, 2]) | ("end_lease", [1]) => true,
+        ("tick", [1, 0]) | ("grant", [_, 1]) | ("hold_lease", [1, 2, 1]) => true,
         _ => changes(action, arguments),
     },
-    goal: "exists b: lease(b) != 0 and epoch(top) != 0",
+    goal: "exists b: has_lease(b) and epoch(top) != 0",
 };
 
 #[test]
@@ -85,6 +86,35 @@ fn if_following_a_rival_ends_a_grant_a_lease_read_is_stale_as_in_0_2_3() {
         PROTOCOL.replace("binds the node\":", "binds the node\": (exists s: voted(n, disk(n), s, b)) or");
     let run = LEASE_AFTER_REPLACEMENT.counterexample(&protocol, "leases_are_current");
     assert!(run.contains(&"vote[3, 1, 2]".into()), "{run:?}");
+}
+
+#[test]
+#[ignore = ".ci/full specification"]
+fn every_way_of_learning_finds_the_chosen_entry() {
+    let includes = |action: &str, arguments: &[u64]| {
+        writes(action, arguments)
+            || ["campaign", "leader_learns", "leader_recalls", "learn_from_peer", "repair"].contains(&action)
+    };
+    Instance {
+        includes,
+        goal: "exists s b: s <= chosen_earlier(b) and learned(s, b) and not chosen(s, b)",
+        ..WRITES
+    }
+    .check();
+}
+
+#[test]
+#[ignore = ".ci/full specification"]
+fn a_restart_and_a_handover_respect_a_lease() {
+    let includes = |action: &str, arguments: &[u64]| match (action, arguments) {
+        ("propose", [1, ..]) => false,
+        ("tick", [1, _])
+        | ("grant" | "release", [0 | 1, 1])
+        | ("hold_lease", [1, 1, 1])
+        | ("restart" | "give_up_lease", [1]) => true,
+        _ => writes(action, arguments),
+    };
+    Instance { includes, goal: "exists b: elapsed < lease_since(b) and 0 < top", ..WRITES }.check();
 }
 
 #[test]

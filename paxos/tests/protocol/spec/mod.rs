@@ -1,4 +1,4 @@
-//! Proves and model-checks `paxos/spec/protocol.spec`. `.ci/full specification` also runs the ignored tests.
+//! Proves and model-checks `paxos/spec/protocol.spec`. `.ci/full proof specification` also runs the ignored tests.
 
 mod explore;
 mod instances;

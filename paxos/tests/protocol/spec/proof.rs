@@ -74,7 +74,7 @@ impl Known {
 }
 
 #[test]
-#[ignore = ".ci/full specification"]
+#[ignore = ".ci/full proof"]
 fn the_invariant_is_inductive_for_any_number_of_nodes_ballots_and_slots() {
     let specification = specification(PROTOCOL);
     let translator = Translator(&specification, Scope::Unbounded);
@@ -110,9 +110,22 @@ fn the_invariant_is_inductive_for_any_number_of_nodes_ballots_and_slots() {
     assert!(open.is_empty(), "not proved, so either false or in need of a hint: {open:#?}");
 }
 
-/// Each counterexample is also a model of the axioms and the invariant, which are therefore consistent.
+/// Contradictory axioms or conditions would prove anything.
 #[test]
-#[ignore = ".ci/full specification"]
+#[ignore = ".ci/full proof"]
+fn the_axioms_have_a_model_in_which_each_action_can_occur() {
+    let specification = specification(PROTOCOL);
+    assert_eq!(solve(&Translator::violation_of_axioms(&specification), &[]), "unsat");
+    let translator = Translator(&specification, Scope::Small);
+    let invariant = whole_invariant(&translator, BEFORE);
+    for action in &specification.actions {
+        let query = format!("{}(assert {invariant})", translator.step(Some(action)));
+        assert_eq!(solve(&query, &[]), "sat", "{}", action.name);
+    }
+}
+
+#[test]
+#[ignore = ".ci/full proof"]
 fn without_any_one_condition_a_step_violates_the_invariant() {
     let specification = specification(PROTOCOL);
     let translator = Translator(&specification, Scope::Small);
@@ -131,5 +144,6 @@ fn without_any_one_condition_a_step_violates_the_invariant() {
             }
         }
     }
-    assert_eq!(needless, []);
+    // This one lets the proof proceed slot by slot.
+    assert_eq!(needless, [("leader_recalls", "the slot follows the leader's commit index")]);
 }

@@ -41,7 +41,7 @@ const SMALL_MODEL: &str = "
 
 /// The size of a sort in the small model.
 fn bits(sort: &str) -> u32 {
-    if ["Node", "Disk", "Read"].contains(&sort) { 1 } else { 2 }
+    if ["Node", "Disk", "Read", "Time"].contains(&sort) { 1 } else { 2 }
 }
 
 fn elements(sort: &str) -> impl Iterator<Item = String> {
@@ -82,6 +82,16 @@ impl Translator<'_> {
         joined(sorts.iter().chain(&["Quorum"]), |sort| {
             order.replace('@', sort).replace('%', &bits(sort).to_string())
         }) + SMALL_MODEL
+    }
+
+    /// A query that is satisfiable if the small model violates an axiom.
+    pub(super) fn violation_of_axioms(specification: &Specification) -> String {
+        let unbounded = Translator(specification, Scope::Unbounded).sorts();
+        let assertions = unbounded.lines().filter(|line| !line.starts_with("(declare-"));
+        let axioms = joined(assertions, |line| {
+            line.replace("(assert ", "(and ").replace(":pattern ((previous x))", ":weight 1")
+        });
+        format!("{}(assert (not (and {axioms})))", Translator(specification, Scope::Small).sorts())
     }
 
     fn for_all(&self, variables: &[(char, &str)], body: String) -> String {

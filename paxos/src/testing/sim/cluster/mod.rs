@@ -58,9 +58,7 @@ impl<'w> Cluster<'w> {
         Self {
             network: Network::new(count),
             nodes: ids(count).map(|id| Node::new(&mut world, id)).collect(),
-            groups: (0..world.plan.groups)
-                .map(|group| Group::new(group, first.clone(), world.workload))
-                .collect(),
+            groups: (0..world.plan.groups).map(|group| Group::new(group, first.clone(), &world)).collect(),
             world,
             diverted: None,
             last_token: 0,

@@ -82,6 +82,7 @@ pub(crate) struct Network {
     nodes: usize,
     links: Vec<Link>,
     in_flight: Timers<Packet>,
+    held: Option<Packet>,
     /// Unlike a cut, it loses a packet only on arrival, so it can end between any two messages.
     pub(crate) partition: Partition,
 }
@@ -92,6 +93,7 @@ impl Network {
             nodes,
             links: vec![Link::default(); nodes * nodes],
             in_flight: Timers::default(),
+            held: None,
             partition: Partition::default(),
         }
     }
@@ -213,6 +215,18 @@ impl Network {
     pub(crate) fn next_arrival(&self) -> Option<Arrival> {
         let &Packet { from, to, name, .. } = self.in_flight.iter().next()?;
         Some(Arrival { from, to, name: name? })
+    }
+
+    /// Sets the next packet aside.
+    pub(crate) fn hold(&mut self) {
+        self.held = self.in_flight.pop();
+    }
+
+    /// Lets a copy of the held packet arrive.
+    pub(crate) fn repeat_held(&mut self, now: u64) {
+        if let Some(packet) = self.held.clone() {
+            self.in_flight.push(now, packet);
+        }
     }
 
     /// Takes the next packet out of the network. `None` if its link has been cut since it was sent.

@@ -53,7 +53,14 @@ fn stays_decidable(cluster: &Cluster<'_>, victim: usize, group: usize, slot: Slo
         })
     };
     let earlier = cluster.groups[group].oracle.memberships().filter(|(at, _)| *at < slot);
-    cluster.nodes.iter().any(|node| node.durable(group).hard.chosen >= slot)
+    // Promises repair only the slots of the current voters. For earlier ones, a commit index needs its own record.
+    let is_current = cluster.groups[group].oracle.memberships().all(|(at, _)| at < slot);
+    let keeps_record =
+        |node: &Node| node.hardware.index() != victim && !node.durable(group).damaged.contains(&slot);
+    cluster
+        .nodes
+        .iter()
+        .any(|node| node.durable(group).hard.chosen >= slot && (is_current || keeps_record(node)))
         || earlier.last().is_none_or(|(_, membership)| membership.is_quorum(can_report))
 }
 
@@ -119,7 +126,7 @@ pub(crate) fn can_lose_disk(cluster: &Cluster<'_>, victim: usize, group: usize) 
 /// give up because `victim` has confirmed it.
 fn has_other_copy(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
     let node = &cluster.nodes[victim];
-    if cluster.world.plan.witnesses == 0 {
+    if cluster.world.plan.witnesses.is_empty() {
         return true;
     }
     let confirmed = node.status(group).map_or(node.durable(group).hard.chosen, |status| status.chosen);

@@ -26,7 +26,7 @@ pub(super) fn request_at(cluster: &mut Cluster<'_>, node: usize, group: usize) {
     let (changes, force) = draw_changes(cluster, &present);
     // Force may leave only voters without the state, and the one peer that they learn from may be damaged.
     // It also admits a node whose disk is unknown, which may be a witness.
-    let is_tolerable = !cluster.has_damage(group) && cluster.world.plan.witnesses == 0;
+    let is_tolerable = !cluster.has_damage(group) && cluster.world.plan.witnesses.is_empty();
     let force = force && (is_tolerable || cluster.world.exceeds_tolerance());
     let expected = present.version + u64::from(cluster.world.random.chance(50));
     request(cluster, node, group, expected, changes, force);

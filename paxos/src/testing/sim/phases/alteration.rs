@@ -39,7 +39,7 @@ pub(super) fn tamper(sim: &mut Simulation<'_>) -> Check {
     sim.run_until(|cluster| cluster.nodes[victim].instance(group).is_none())?;
     if sim.cluster.nodes[victim].instance(group).is_some() {
         ensure!(
-            is_entry && matches_its_leader(&sim.cluster, victim, group),
+            is_entry && matches_a_peer(&sim.cluster, victim, group),
             "quarantine",
             "{id} has diverged from its group, but is not quarantined"
         );
@@ -125,8 +125,8 @@ fn roll_back(sim: &mut Simulation<'_>, victim: usize, group: usize) -> Check {
     sim.cluster.start(victim)
 }
 
-/// Whether the node is a follower with the same log hash as its leader.
-fn matches_its_leader(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
+/// Whether the node has the same log hash as a peer, whose log is not altered.
+fn matches_a_peer(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
     let hash = |node: usize| Some(cluster.nodes[node].status(group)?.checkpoint);
-    cluster.leader(group).is_some_and(|leader| leader != victim && hash(leader) == hash(victim))
+    cluster.members(group).into_iter().any(|peer| peer != victim && hash(peer) == hash(victim))
 }

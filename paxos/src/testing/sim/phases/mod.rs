@@ -85,7 +85,7 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
     if sim.cluster.world.plan.mode == Mode::SafetyOnly {
         return beyond_tolerance(sim);
     }
-    let has_witness = sim.cluster.world.plan.witnesses > 0;
+    let has_witness = !sim.cluster.world.plan.witnesses.is_empty();
     if has_witness {
         witness::fail_in_turn(sim)?;
     } else {

@@ -109,14 +109,14 @@ impl Rig {
         host.applied.clone_from(&to.applied);
     }
 
-    /// Removes the group from a stopped node, which will restart as a joining node. The node then counts as
-    /// [altered](Self::alter).
+    /// Removes the group from a stopped node, which will restart as a joining node. Alarms are
+    /// [recorded](Self::alarms) from then on, and the oracles still apply.
     pub fn remove_group(&mut self, node: u64) {
         let check = self.oracle.durable(self.acceptor(node), &[&WriteOp::RemoveGroup { group: GROUP }]);
         self.require(check);
         let host = self.host(node);
         assert!(host.replica.is_none(), "the node must be stopped first");
-        host.altered = true;
+        host.was_removed = true;
         host.joins = true;
         host.tombstone.add(None, host.durable().extent());
         host.disk.replace();

@@ -45,6 +45,7 @@ pub(super) struct Host {
     pub(super) tombstone: Tombstone,
     /// The disk was altered or rolled back, so the oracles ignore this node.
     pub(super) altered: bool,
+    pub(super) was_removed: bool,
 }
 
 /// A node's snapshot store.

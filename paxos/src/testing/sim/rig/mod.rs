@@ -149,6 +149,9 @@ impl Rig {
             undecidable: None,
             transcript: String::new(),
         };
+        if let Some(lease) = rig.config.lease {
+            rig.oracle.conformance.enable_leases(lease, Duration::from_nanos(1));
+        }
         for node in 1..=nodes {
             rig.restart(node);
         }
@@ -191,6 +194,7 @@ impl Rig {
         let snapshot = self.host(node).snapshots.files.open_newest();
         let (snapshot, state) = snapshot.unzip();
         let upto = snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto);
+        self.oracle.conformance.advance(nanos(self.now));
         let check = self.oracle.restarted(acceptor, &disk, upto);
         self.require_unless_altered(node, check);
         let (now, config, mut membership) = (self.now, self.config.clone(), self.membership.clone());
@@ -438,7 +442,7 @@ impl Rig {
             Output::Leader(_) => {}
             Output::Alarm(Alarm::Undecidable { slot }) => self.undecidable = Some(slot),
             Output::Alarm(alarm) => {
-                let expected = self.hosts.values().any(|host| host.altered);
+                let expected = self.hosts.values().any(|host| host.altered || host.was_removed);
                 assert!(expected, "n{node} raises {alarm:?}\n{}", self.transcript);
                 self.alarms.push((node, alarm));
             }

@@ -1,14 +1,13 @@
 //! An operation, and the configuration in which it is swept.
 
-use core::{fmt, time::Duration};
+use core::{fmt, iter, time::Duration};
 use std::{
     format,
     string::{String, ToString},
-    vec,
     vec::Vec,
 };
 
-use super::operations::{OPERATIONS, Operation};
+use super::operations::{OPERATIONS, Operation, Role};
 use crate::{
     core::{Config, Lease},
     testing::sim::{
@@ -21,24 +20,74 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
     pub(super) operation: &'static Operation,
+    voters: usize,
+    /// The node to which the operation is applied.
+    pub(super) subject: usize,
     has_leases: bool,
-    /// Node 3 is a witness.
-    has_witness: bool,
+    witness: Option<usize>,
 }
 
+/// Release 0.2.4 had one subject per name, and its witness was node 3.
+const RELEASED_NAMES: [(&str, &str); 6] = [
+    ("1of1", "grow return-of-sole-voter"),
+    ("1of2", "force-disjoint move-of-two"),
+    ("1of3", "demote-leader remove-leader replace-leader move-leader skip"),
+    ("2of3", "write failover transfer priority shrink demote remove replace-follower move readmit"),
+    ("2of3", "repair-chosen repair-vote snapshot"),
+    ("3of3", "add promote replace return return-at-fence return-of-voter"),
+];
+
 impl Case {
+    /// Each operation on each node whose role permits it, with a witness in each position and without one.
     pub(super) fn all() -> impl Iterator<Item = Self> {
-        let variants = |operation| {
-            [(false, false), (true, false), (false, true), (true, true)]
-                .map(|(has_leases, has_witness)| Self { operation, has_leases, has_witness })
-        };
-        OPERATIONS.iter().flat_map(variants).filter(|case| !case.has_witness || case.operation.voters == 3)
+        let sizes =
+            OPERATIONS.iter().flat_map(|operation| operation.voters.iter().map(move |it| (operation, *it)));
+        let cases = sizes.flat_map(|(operation, voters)| {
+            // The leader asks its first peers for their votes first, so those between these two add nothing.
+            let positions = (0..voters).filter(move |node| *node < 2 || node + 1 == voters);
+            let witnesses = positions.clone().skip(1).filter(move |_| voters >= 3).map(Some);
+            let layouts = iter::once(None)
+                .chain(witnesses)
+                .flat_map(move |witness| positions.clone().map(move |subject| (subject, witness)));
+            layouts.flat_map(move |(subject, witness)| {
+                [false, true].map(|has_leases| Self { operation, voters, subject, has_leases, witness })
+            })
+        });
+        cases.filter(|case| case.operation.roles.contains(&case.role()))
+    }
+
+    /// Whether another case differs only in the ids of the leader's peers.
+    pub(super) fn is_mirror_image(self) -> bool {
+        self.witness.map_or(self.subject > 1, |node| node == 1)
+    }
+
+    fn role(self) -> Role {
+        match self.subject {
+            0 => Role::Leader,
+            node if self.witness == Some(node) => Role::Witness,
+            _ => Role::Follower,
+        }
+    }
+
+    /// Its name, and the one in release 0.2.4 if it had one.
+    pub(super) fn names(self) -> impl Iterator<Item = String> {
+        let name = self.to_string();
+        let mut released =
+            RELEASED_NAMES.iter().flat_map(|(subject, names)| names.split(' ').map(move |it| (it, subject)));
+        let old = released.find_map(|(old, subject)| {
+            let operation =
+                ["-leader", "-follower", "-of-two"].iter().find_map(|it| old.strip_suffix(it)).unwrap_or(old);
+            let variant = name.strip_prefix(&format!("{operation}-{subject}"))?;
+            Some(format!("{old}{}", variant.trim_end_matches('3')))
+        });
+        iter::once(name).chain(old)
     }
 
     /// The cases whose names start with `prefix`, or all of them.
     pub(crate) fn select(prefix: &str) -> Result<Vec<Self>, String> {
-        let cases: Vec<_> =
-            Self::all().filter(|case| prefix == "all" || case.to_string().starts_with(prefix)).collect();
+        let cases: Vec<_> = Self::all()
+            .filter(|case| prefix == "all" || case.names().any(|name| name.starts_with(prefix)))
+            .collect();
         if cases.is_empty() {
             let names: Vec<_> = OPERATIONS.iter().map(|operation| operation.name).collect();
             return Err(format!("unknown operation {prefix:?}; known are all, {}", names.join(", ")));
@@ -47,7 +96,7 @@ impl Case {
     }
 
     pub(super) const fn nodes(self) -> usize {
-        self.operation.voters + self.operation.spares
+        self.voters + self.operation.spares
     }
 
     pub(super) fn plan(self) -> Plan {
@@ -67,12 +116,13 @@ impl Case {
         let options =
             Options { faults: FaultSet::NONE, groups: Some(1), clients: Some(0), ..Options::default() };
         Plan {
-            nodes: self.operation.voters,
+            nodes: self.voters,
             spares: self.operation.spares,
-            witnesses: self.has_witness.into(),
+            witnesses: self.witness.map_or(0..0, |node| node..node + 1),
             config,
             client_timeout: 10 * SECOND,
-            clock_rates: vec![1_000; self.nodes()],
+            // The worst case for the first leader's lease.
+            clock_rates: (0..self.nodes()).map(|node| if node == 0 { 950 } else { 1_050 }).collect(),
             tick_lateness: 0,
             sync_mean: MS,
             snapshot_mean: MS,
@@ -88,7 +138,7 @@ impl Case {
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let leases = if self.has_leases { "+leases" } else { "" };
-        let witness = if self.has_witness { "+witness" } else { "" };
-        write!(f, "{}{leases}{witness}", self.operation.name)
+        write!(f, "{}-{}of{}{leases}", self.operation.name, self.subject + 1, self.voters)?;
+        self.witness.map_or(Ok(()), |node| write!(f, "+witness{}", node + 1))
     }
 }

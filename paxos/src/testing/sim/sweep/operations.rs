@@ -21,69 +21,96 @@ use crate::{
 
 pub(super) struct Operation {
     pub(super) name: &'static str,
-    pub(super) voters: usize,
+    /// The numbers of initial voters with which it is swept.
+    pub(super) voters: &'static [usize],
     pub(super) spares: usize,
-    pub(super) begin: fn(&mut Simulation<'_>) -> Begun,
+    /// The roles of the nodes to which it can be applied.
+    pub(super) roles: &'static [Role],
+    pub(super) begin: Begin,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Leader,
+    Follower,
+    Witness,
+}
+
+const ANY: &[Role] = &[Role::Leader, Role::Follower, Role::Witness];
+const WITH_DATA: &[Role] = &[Role::Leader, Role::Follower];
+const PEER: &[Role] = &[Role::Follower, Role::Witness];
+const LEADER: &[Role] = &[Role::Leader];
+const FOLLOWER: &[Role] = &[Role::Follower];
+
+type Begin = fn(&mut Simulation<'_>, usize) -> Begun;
 /// Only a skip needs an operator after it has begun.
 type Begun = Result<Option<Skipping>, Violation>;
 
-const fn operation(
-    name: &'static str,
-    voters: usize,
-    spares: usize,
-    begin: fn(&mut Simulation<'_>) -> Begun,
-) -> Operation {
-    Operation { name, voters, spares, begin }
+const fn operation(name: &'static str, roles: &'static [Role], begin: Begin) -> Operation {
+    Operation { name, voters: &[3, 5], spares: 0, roles, begin }
+}
+
+impl Operation {
+    const fn among(self, voters: &'static [usize], spares: usize) -> Self {
+        Self { voters, spares, ..self }
+    }
 }
 
 const N1: usize = 0;
 const N2: usize = 1;
 const N3: usize = 2;
-const N4: usize = 3;
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    operation("write", 3, 0, |sim| {
-        sim.cluster.propose(N2, 0);
+    operation("write", WITH_DATA, |sim, node| {
+        sim.cluster.propose(node, 0);
         Ok(None)
     }),
-    operation("failover", 3, 0, |sim| failover(sim, N2, N3)),
-    operation("transfer", 3, 0, |sim| {
-        sim.cluster.administer(N1, 0, Request::Transfer { to: Some(id(N2)) });
+    operation("failover", PEER, |sim, node| failover(sim, node, other_peer(node))),
+    operation("transfer", FOLLOWER, |sim, node| {
+        sim.cluster.administer(N1, 0, Request::Transfer { to: Some(id(node)) });
         Ok(None)
     }),
-    operation("priority", 3, 0, |sim| {
-        change(sim, &[], vec![Change::SetPriority { node: id(N2), priority: 1 }])
+    operation("priority", FOLLOWER, |sim, node| {
+        change(sim, &[], vec![Change::SetPriority { node: id(node), priority: 1 }])
     }),
-    operation("add", 3, 0, |sim| change(sim, &[remove(N3)], vec![add(N3)])),
-    operation("promote", 3, 0, |sim| change(sim, &[demote(N3)], vec![promote(N3)])),
-    operation("grow", 1, 2, |sim| change(sim, &[add(N2), add(N3)], vec![promote(N2), promote(N3)])),
-    operation("shrink", 3, 0, |sim| change(sim, &[], vec![remove(N1), remove(N3)])),
-    operation("demote", 3, 0, |sim| change(sim, &[], vec![demote(N2)])),
-    operation("demote-leader", 3, 0, |sim| change(sim, &[], vec![demote(N1)])),
-    operation("remove", 3, 0, |sim| change(sim, &[], vec![remove(N2)])),
-    operation("remove-leader", 3, 0, |sim| change(sim, &[], vec![remove(N1)])),
-    operation("replace", 3, 1, |sim| change(sim, &[add(N4)], vec![replace(N3, N4)])),
-    operation("replace-follower", 3, 1, |sim| change(sim, &[add(N4)], vec![replace(N2, N4)])),
-    operation("replace-leader", 3, 1, |sim| change(sim, &[add(N4)], vec![replace(N1, N4)])),
-    operation("force-disjoint", 2, 1, |sim| {
+    operation("add", PEER, |sim, node| change(sim, &[remove(node)], vec![add(node)])),
+    operation("promote", PEER, |sim, node| change(sim, &[demote(node)], vec![promote(node)])),
+    operation("grow", LEADER, |sim, _| {
+        let spares = sim.cluster.world.plan.nodes..sim.cluster.nodes.len();
+        change(sim, &spares.clone().map(add).collect::<Vec<_>>(), spares.map(promote).collect())
+    })
+    .among(&[1, 3], 2),
+    operation("shrink", WITH_DATA, |sim, node| {
+        change(sim, &[], (0..sim.cluster.nodes.len()).filter(|other| *other != node).map(remove).collect())
+    }),
+    operation("demote", ANY, |sim, node| change(sim, &[], vec![demote(node)])),
+    operation("remove", ANY, |sim, node| change(sim, &[], vec![remove(node)])),
+    operation("replace", ANY, |sim, node| {
+        let spare = sim.cluster.world.plan.nodes;
+        change(sim, &[add(spare)], vec![replace(node, spare)])
+    })
+    .among(&[3, 5], 1),
+    operation("force-disjoint", LEADER, |sim, _| {
         request(&mut sim.cluster, vec![add(N3), promote(N3), remove(N1), remove(N2)], true);
         Ok(None)
-    }),
-    operation("move", 3, 0, |sim| change(sim, &[], vec![relocate(N2)])),
-    operation("move-leader", 3, 0, |sim| change(sim, &[], vec![relocate(N1)])),
-    operation("move-of-two", 2, 0, |sim| change(sim, &[], vec![relocate(N1)])),
-    operation("readmit", 3, 0, readmit),
-    operation("repair-chosen", 3, 0, |sim| repair(sim, |chosen, _| chosen)),
-    operation("repair-vote", 3, 0, |sim| repair(sim, |_, last| last)),
-    operation("snapshot", 3, 0, snapshot),
-    operation("return", 3, 0, |sim| return_beside_stale_voter(sim, false)),
-    operation("return-at-fence", 3, 0, |sim| return_beside_stale_voter(sim, true)),
-    operation("return-of-voter", 3, 0, return_of_voter),
-    operation("return-of-sole-voter", 1, 1, return_of_sole_voter),
-    operation("skip", 3, 0, skip),
+    })
+    .among(&[2], 1),
+    operation("move", ANY, |sim, node| change(sim, &[], vec![relocate(node)])).among(&[2, 3, 5], 0),
+    operation("readmit", ANY, readmit),
+    operation("repair-chosen", ANY, |sim, node| repair(sim, node, |chosen, _| chosen)),
+    operation("repair-vote", ANY, |sim, node| repair(sim, node, |_, last| last)),
+    operation("snapshot", PEER, snapshot),
+    operation("return", PEER, |sim, node| return_beside_stale_voter(sim, node, false)),
+    operation("return-at-fence", PEER, |sim, node| return_beside_stale_voter(sim, node, true)),
+    operation("return-of-voter", ANY, return_of_voter),
+    operation("return-of-sole-voter", LEADER, |sim, _| return_of_sole_voter(sim)).among(&[1], 1),
+    operation("skip", LEADER, |sim, _| skip(sim)),
 ];
+
+/// A voter that is neither the leader nor `node`.
+const fn other_peer(node: usize) -> usize {
+    if node == N2 { N3 } else { N2 }
+}
 
 /// Starts the nodes, and waits until node 1 leads and all voters know each other's disks.
 pub(super) fn set_up(sim: &mut Simulation<'_>) -> Check {
@@ -178,29 +205,29 @@ fn failover(sim: &mut Simulation<'_>, behind: usize, ahead: usize) -> Begun {
     sim.cluster.start(N1).map(|()| None)
 }
 
-fn readmit(sim: &mut Simulation<'_>) -> Begun {
+fn readmit(sim: &mut Simulation<'_>, node: usize) -> Begun {
     write(sim, N1)?;
     let cluster = &mut sim.cluster;
-    cluster.crash(N2)?;
-    cluster.nodes[N2].hardware.replace_disk();
-    cluster.start(N2).map(|()| None)
+    cluster.crash(node)?;
+    cluster.nodes[node].hardware.replace_disk();
+    cluster.start(node).map(|()| None)
 }
 
-/// Damages one record of node 2. `select` gets its stored commit index and its last slot.
-fn repair(sim: &mut Simulation<'_>, select: fn(Slot, Slot) -> Slot) -> Begun {
-    write(sim, N2)?;
+/// Damages one record of the node. `select` gets its stored commit index and its last slot.
+fn repair(sim: &mut Simulation<'_>, node: usize, select: fn(Slot, Slot) -> Slot) -> Begun {
+    write(sim, if sim.cluster.world.plan.is_witness(node) { N1 } else { node })?;
     let cluster = &mut sim.cluster;
-    cluster.crash(N2)?;
-    let slot = select(cluster.nodes[N2].durable(0).hard.chosen, cluster.groups[0].oracle.chosen());
-    cluster.nodes[N2].hardware.disk.damage(group_id(0), slot);
-    ensure!(cluster.has_damage(0), "sweep", "node 2 has no record of slot {slot}");
-    cluster.start(N2).map(|()| None)
+    cluster.crash(node)?;
+    let slot = select(cluster.nodes[node].durable(0).hard.chosen, cluster.groups[0].oracle.chosen());
+    cluster.nodes[node].hardware.disk.damage(group_id(0), slot);
+    ensure!(cluster.has_damage(0), "sweep", "the node has no record of slot {slot}");
+    cluster.start(node).map(|()| None)
 }
 
-/// Node 2 returns after its peers have taken snapshots.
-fn snapshot(sim: &mut Simulation<'_>) -> Begun {
-    sim.cluster.crash(N2)?;
-    sim.cluster.network.partition = Partition::isolating(N2);
+/// The node returns after its peers have taken snapshots.
+fn snapshot(sim: &mut Simulation<'_>, node: usize) -> Begun {
+    sim.cluster.crash(node)?;
+    sim.cluster.network.partition = Partition::isolating(node);
     write(sim, N1)?;
     wait(sim, "a heartbeat", is_settled)?;
     for node in sim.cluster.data_members(0) {
@@ -208,7 +235,7 @@ fn snapshot(sim: &mut Simulation<'_>) -> Begun {
     }
     wait(sim, "a trim", |cluster| cluster.nodes[N1].status(0).is_some_and(|it| it.trimmed == it.chosen))?;
     sim.cluster.network.heal_all();
-    sim.cluster.start(N2).map(|()| None)
+    sim.cluster.start(node).map(|()| None)
 }
 
 /// Deletes a node's replica, and starts an empty one.
@@ -222,21 +249,21 @@ fn forget(sim: &mut Simulation<'_>, node: usize, fence: Option<Fence>) -> Check 
     sim.cluster.join_group(node, 0)
 }
 
-/// Node 3 is demoted and deletes its replica, while node 2 is cut off.
-fn return_beside_stale_voter(sim: &mut Simulation<'_>, is_fenced: bool) -> Begun {
-    sim.cluster.network.partition = Partition::isolating(N2);
-    prepare(sim, &[demote(N2), demote(N3)])?;
+/// The node is demoted and deletes its replica, while another one is cut off.
+fn return_beside_stale_voter(sim: &mut Simulation<'_>, node: usize, is_fenced: bool) -> Begun {
+    sim.cluster.network.partition = Partition::isolating(other_peer(node));
+    prepare(sim, &[demote(other_peer(node)), demote(node)])?;
     let fence = sim.cluster.nodes[N1].instance(0).map(|it| Fence::at(it.membership()));
-    forget(sim, N3, fence.filter(|_| is_fenced))?;
+    forget(sim, node, fence.filter(|_| is_fenced))?;
     sim.cluster.network.heal_all();
     Ok(None)
 }
 
-/// Node 3 deletes its replica without leaving the voters, after a write that node 2 has missed.
-fn return_of_voter(sim: &mut Simulation<'_>) -> Begun {
-    sim.cluster.network.partition = Partition::isolating(N2);
+/// The node deletes its replica without leaving the voters, after a write that another one has missed.
+fn return_of_voter(sim: &mut Simulation<'_>, node: usize) -> Begun {
+    sim.cluster.network.partition = Partition::isolating(other_peer(node));
     write(sim, N1)?;
-    forget(sim, N3, None)?;
+    forget(sim, node, None)?;
     sim.cluster.network.heal_all();
     Ok(None)
 }

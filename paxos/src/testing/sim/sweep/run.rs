@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::{
+    held::Held,
     operations::set_up,
     schedule::{Fault, Schedule},
     skipping::Skipping,
@@ -18,6 +19,7 @@ use crate::{
         Random,
         cluster::{Arrival, Cluster, Partition, World},
         erased::AnyWorkload,
+        history::Request,
         oracle::{Check, Violation, ensure},
         phases::liveness::{serves, serves_if_majority},
         simulation::Simulation,
@@ -46,8 +48,8 @@ pub(super) fn run(
     let attempt = catch_unwind(AssertUnwindSafe(|| {
         let mut sim = Simulation::of(World::new(workload, schedule.case.plan(), Random::new(seed), trace));
         set_up(&mut sim)?;
-        let operator = (schedule.case.operation.begin)(&mut sim)?;
-        let mut run = Run { sim, operator, messages: 0, ballot: None };
+        let operator = (schedule.case.operation.begin)(&mut sim, schedule.case.subject)?;
+        let mut run = Run { sim, operator, held: None, messages: 0, ballot: None };
         run.inject(&schedule.faults)?;
         let branches = match schedule.victim {
             Some(victim) => run.kill(victim).map(|()| Vec::new())?,
@@ -61,6 +63,7 @@ pub(super) fn run(
 struct Run<'w> {
     sim: Simulation<'w>,
     operator: Option<Skipping>,
+    held: Option<Held>,
     /// The number of the message that is about to arrive.
     messages: usize,
     /// The highest ballot that has led.
@@ -74,9 +77,13 @@ impl Run<'_> {
 
     /// Delivers the message, and lets the clients and the operator react.
     fn deliver(&mut self) -> Check {
+        self.sim.cluster.world.trace(|| format!("-- message {}", self.messages));
         self.messages += 1;
         self.sim.deliver()?;
         let cluster = &mut self.sim.cluster;
+        if let Some(held) = &mut self.held {
+            held.poll(cluster);
+        }
         let ballot = cluster.nodes.iter().filter_map(|node| node.status(0)?.leader).max();
         if ballot > self.ballot {
             // Rival leaders get different commands to disagree on.
@@ -86,6 +93,7 @@ impl Run<'_> {
                     cluster.propose(node, 0);
                 }
             }
+            read(cluster);
         }
         self.operator.as_mut().map_or(Ok(()), |operator| operator.act(cluster))
     }
@@ -99,11 +107,13 @@ impl Run<'_> {
             }
             ensure!(self.messages == message, "sweep", "the run has no message {message}");
             let cluster = &mut self.sim.cluster;
-            cluster.world.trace(|| format!("-- {fault:?} (counted from 0)"));
+            cluster.world.trace(|| format!("-- {fault}"));
             match fault {
+                Fault::Hold => self.held = Held::take(cluster),
                 Fault::Split(partition) => cluster.network.partition = partition,
                 Fault::Restart(node) => cluster.crash(node).and_then(|()| cluster.start(node))?,
             }
+            read(cluster);
         }
         Ok(())
     }
@@ -111,10 +121,12 @@ impl Run<'_> {
     fn branches(&mut self) -> Result<Vec<Branch>, Violation> {
         let (end, mut branches) = (self.horizon(), Vec::new());
         while let Some(arrival) = self.sim.run_to_arrival(end)? {
-            let situation = situation(&self.sim.cluster, self.operator.as_ref(), arrival);
-            branches.extend(faults_at(&self.sim.cluster, arrival).map(|fault| {
+            let mut situation = situation(&self.sim.cluster, self.operator.as_ref(), arrival);
+            self.held.as_ref().map(|held| held.arrival).hash(&mut situation);
+            let hold = self.held.is_none().then_some(Fault::Hold);
+            branches.extend(faults_at(&self.sim.cluster, arrival).chain(hold).map(|fault| {
                 let mut hasher = situation.clone();
-                fault.hash(&mut hasher);
+                (fault, matches!(fault, Fault::Hold).then_some(arrival)).hash(&mut hasher);
                 Branch { message: self.messages, fault, situation: hasher.finish() }
             }));
             self.deliver()?;
@@ -122,10 +134,12 @@ impl Run<'_> {
         Ok(branches)
     }
 
-    /// Kills `victim` after its next message has arrived. A partition lasts until the horizon.
+    /// Kills `victim` after its next message has arrived. A partition or a held message lasts until the horizon.
     fn kill(&mut self, victim: usize) -> Check {
         let (end, partition) = (self.horizon(), self.sim.cluster.network.partition);
-        while (self.sim.cluster.nodes[victim].is_running() || partition != Partition::default())
+        while (self.sim.cluster.nodes[victim].is_running()
+            || partition != Partition::default()
+            || self.held.is_some())
             && let Some(Arrival { from, to, .. }) = self.sim.run_to_arrival(end)?
         {
             self.deliver()?;
@@ -141,6 +155,7 @@ impl Run<'_> {
         let Self { sim, operator, .. } = self;
         sim.cluster.world.trace(|| "-- the network heals".into());
         sim.cluster.network.heal_all();
+        sim.cluster.network.repeat_held(sim.cluster.world.now);
         if let Some(operator) = operator {
             operator.finish(sim)?;
         }
@@ -152,6 +167,13 @@ impl Run<'_> {
             serves(sim, 0, &all, |_| true)?;
         }
         Ok(())
+    }
+}
+
+/// Reads at the first leader, which may be stale by now, and at one of its peers.
+fn read(cluster: &mut Cluster<'_>) {
+    for node in [0, 1 + usize::from(cluster.world.plan.is_witness(1))] {
+        cluster.request(node, 0, Request::Read);
     }
 }
 

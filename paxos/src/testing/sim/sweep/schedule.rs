@@ -1,4 +1,4 @@
-//! A schedule, and its text form: `replace+leases,12:split2+3,40:restart4,kill1`.
+//! A schedule, and its text form: `replace-3of3+leases,12:split2+3,40:restart4,kill1`.
 
 use core::{fmt, str::FromStr};
 use std::{
@@ -15,6 +15,8 @@ pub(super) enum Fault {
     /// Replaces the current partition.
     Split(Partition),
     Restart(usize),
+    /// Holds the message back.
+    Hold,
 }
 
 #[derive(Clone)]
@@ -35,17 +37,19 @@ impl Schedule {
         let nodes = self.case.nodes();
         let node = |id: &str| id.parse::<usize>().ok()?.checked_sub(1).filter(|node| *node < nodes);
         let Some((message, fault)) = step.split_once(':') else {
-            self.victim = Some(node(step.strip_prefix("kill")?)?);
-            return Some(());
+            return self.victim.replace(node(step.strip_prefix("kill")?)?).is_none().then_some(());
         };
         let fault = match fault.strip_prefix("split") {
             Some(side) => Fault::Split(Partition(
                 side.split_terminator('+').try_fold(0, |bits, id| Some(bits | 1 << node(id)?))?,
             )),
+            None if fault == "hold" && !self.faults.iter().any(|it| matches!(it.1, Fault::Hold)) => {
+                Fault::Hold
+            }
             None => Fault::Restart(node(fault.strip_prefix("restart")?)?),
         };
         self.faults.push((message.parse().ok()?, fault));
-        Some(())
+        self.faults.is_sorted_by_key(|it| it.0).then_some(())
     }
 }
 
@@ -55,14 +59,28 @@ impl FromStr for Schedule {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut steps = text.split(',');
         let name = steps.next().unwrap_or_default();
-        let case = Case::all().find(|case| case.to_string() == name);
+        let case = Case::all().find(|case| case.names().any(|it| it == name));
         let mut schedule = Self::new(case.ok_or_else(|| format!("unknown operation {name:?}"))?);
         for step in steps {
             schedule.parse_step(step).ok_or_else(|| {
-                format!("invalid step {step:?}; expected one like 12:split2+3, 40:restart1 or kill2")
+                format!("invalid step {step:?}; expected one like 12:split2+3, 30:hold, 40:restart1 or kill2, in order, with at most one hold and one kill")
             })?;
         }
         Ok(schedule)
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Hold => f.write_str("hold"),
+            Self::Restart(node) => write!(f, "restart{}", node + 1),
+            Self::Split(partition) => {
+                let side = (0..u32::BITS as usize).filter(|node| partition.0 >> node & 1 == 1);
+                let ids: Vec<_> = side.map(|node| (node + 1).to_string()).collect();
+                write!(f, "split{}", ids.join("+"))
+            }
+        }
     }
 }
 
@@ -70,14 +88,7 @@ impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.case)?;
         for (message, fault) in &self.faults {
-            match fault {
-                Fault::Restart(node) => write!(f, ",{message}:restart{}", node + 1)?,
-                Fault::Split(partition) => {
-                    let side = (1..self.case.nodes()).filter(|node| partition.separates(0, *node));
-                    let ids: Vec<_> = side.map(|node| (node + 1).to_string()).collect();
-                    write!(f, ",{message}:split{}", ids.join("+"))?;
-                }
-            }
+            write!(f, ",{message}:{fault}")?;
         }
         self.victim.map_or(Ok(()), |node| write!(f, ",kill{}", node + 1))
     }
@@ -88,9 +99,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schedule_is_printed_as_it_is_parsed() {
-        for text in ["write", "replace+leases,12:split2+3,40:restart4,kill1", "skip+witness,1:split3,2:split"]
+    fn the_names_of_the_last_release_are_accepted() {
+        for (old, new) in
+            [("replace+leases+witness", "replace-3of3+leases+witness3"), ("move-of-two", "move-1of2")]
         {
+            assert_eq!(old.parse::<Schedule>().unwrap().to_string(), new);
+        }
+    }
+
+    #[test]
+    fn a_schedule_is_printed_as_it_is_parsed() {
+        for text in [
+            "write-2of5,7:hold",
+            "replace-3of3+leases,12:split2+3,40:restart4,kill1",
+            "skip-1of3+witness2,1:split3,2:split",
+        ] {
             assert_eq!(text.parse::<Schedule>().unwrap().to_string(), text);
         }
     }

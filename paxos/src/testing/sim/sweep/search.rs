@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    string::ToString,
     sync::{
         Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -13,7 +14,7 @@ use std::{
 use super::{
     case::Case,
     run::{Branch, run},
-    schedule::Schedule,
+    schedule::{Fault, Schedule},
 };
 use crate::{
     host::unwind::lock,
@@ -21,6 +22,17 @@ use crate::{
 };
 
 const MAX_FAULTS: usize = 2;
+
+/// One of this many faults is tried where there are too many for all.
+fn rarity(schedule: &Schedule, fault: Fault) -> u64 {
+    let Some((_, first)) = schedule.faults.first() else { return 1 };
+    match (first, fault) {
+        _ if schedule.case.nodes() >= 5 => 1_000,
+        (Fault::Hold, _) | (_, Fault::Hold) => 50,
+        _ if schedule.case.is_mirror_image() => 50,
+        _ => 1,
+    }
+}
 
 pub(crate) struct Search<'a, W> {
     pub(crate) workload: &'a W,
@@ -44,8 +56,9 @@ impl<W: Workload> Search<'_, W> {
     }
 
     pub(crate) fn sweep(&self, case: Case) -> Outcome {
-        let (mut outcome, mut random, mut tried) =
-            (Outcome::default(), Random::new(self.seed), BTreeSet::new());
+        // Similar cases get different samples.
+        let salt = self.seed ^ u64::from(crc32c::crc32c(case.to_string().as_bytes()));
+        let (mut outcome, mut random, mut tried) = (Outcome::default(), Random::new(salt), BTreeSet::new());
         let mut level = vec![Schedule::new(case)];
         for faults in 0..=MAX_FAULTS {
             // A run without a death reveals the messages at which the next fault can occur.
@@ -65,7 +78,9 @@ impl<W: Workload> Search<'_, W> {
                 outcome.passed += 1;
                 for Branch { message, fault, situation } in branches {
                     // Each of the two faults is sampled.
-                    if tried.insert(situation) && random.below(self.sample.isqrt()) == 0 {
+                    if tried.insert(situation)
+                        && random.below(self.sample.isqrt() * rarity(schedule, fault)) == 0
+                    {
                         level.push(Schedule {
                             faults: [&schedule.faults[..], &[(message, fault)]].concat(),
                             ..*schedule

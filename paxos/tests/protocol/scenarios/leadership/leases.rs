@@ -56,7 +56,7 @@ fn an_unrenewed_lease_expires_before_its_grants_do() {
     assert!(!rig.holds_lease(1), "362 ms have passed");
 }
 
-/// Detects the planted bug `lease_from_arrival` (see `.ci/helpers/planted`).
+/// Detects the planted bug `LeaseFromArrival` (see `.ci/helpers/planted`).
 #[test]
 fn a_lease_starts_when_the_heartbeat_is_sent() {
     let mut rig = leased(3);

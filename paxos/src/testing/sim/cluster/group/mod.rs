@@ -15,7 +15,6 @@ use crate::{
     testing::sim::{
         coverage::Event,
         disk::{DiskState, Write},
-        erased::AnyWorkload,
         history::History,
         oracle::{Acceptor, Check, Oracle, ensure},
     },
@@ -48,13 +47,17 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    pub(super) fn new(index: usize, first: Membership, workload: &dyn AnyWorkload) -> Self {
+    pub(super) fn new(index: usize, first: Membership, world: &World<'_>) -> Self {
+        let mut oracle = Oracle::new(first.clone());
+        if let Some(lease) = world.plan.config.lease {
+            oracle.conformance.enable_leases(lease, core::time::Duration::from_micros(1));
+        }
         Self {
             index,
-            oracle: Oracle::new(first.clone()),
+            oracle,
             first,
             history: History::default(),
-            results: Results::new(workload),
+            results: Results::new(world.workload),
             promotions: Promotions::default(),
             stored: Slot::ZERO,
             stored_memberships: BTreeMap::new(),

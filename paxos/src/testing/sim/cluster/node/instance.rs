@@ -4,6 +4,7 @@ use core::{any::Any, fmt::Write};
 use std::{collections::VecDeque, format, string::String, sync::Arc};
 
 use super::{
+    direct_reads::DirectReads,
     event_loop::Context,
     jobs::Jobs,
     port::{Outputs, Port, Timer},
@@ -54,6 +55,7 @@ impl From<Violation> for Stop {
 pub(crate) struct Instance {
     host: Host<Caller>,
     outputs: Outputs,
+    direct_reads: DirectReads,
     probe: Arc<Probe>,
     pub(crate) guard: Arc<Guard>,
     _store: Option<Arc<dyn SnapshotStore>>,
@@ -72,6 +74,7 @@ impl Instance {
         Ok(Self {
             host,
             outputs: Outputs::new(monitor, Jobs::new(probe.clone())),
+            direct_reads: DirectReads::default(),
             probe,
             guard,
             _store: store,
@@ -190,6 +193,7 @@ impl Instance {
 
     /// The first two phases of a cycle: passes the inbox to the host, and flushes it.
     pub(super) fn flush(&mut self, cx: &mut Context<'_, '_>) -> Result<(), Stop> {
+        cx.group.oracle.conformance.advance(cx.world.now);
         if let Some(durable) = self.durable.take() {
             self.inbox.push_front(Item::Event(Event::Persisted(durable)));
         }
@@ -203,6 +207,7 @@ impl Instance {
                     self.call(cx, |host, now, port| host.handle(now, port, event))?;
                 }
                 Item::Request(caller, request) => {
+                    self.direct_reads.note(&request);
                     self.outputs.requests.begin(cx, &self.outputs.monitor, caller.token, &request);
                     self.call(cx, |host, now, port| {
                         port.is_request = true;
@@ -259,6 +264,9 @@ impl Instance {
         let mut port = Port { cx, outputs: &mut self.outputs, is_request: false, verdict: Ok(()) };
         let result = call(&mut self.host, now, &mut port);
         port.verdict?;
+        if result.is_ok() {
+            self.direct_reads.try_one(cx, &mut self.host)?;
+        }
         if let Some(at) = self.outputs.requests.used_lease_at.take()
             && self.host.replica().lease().is_none_or(|(_, until)| until <= at)
         {

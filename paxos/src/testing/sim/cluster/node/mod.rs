@@ -1,5 +1,6 @@
 //! A simulated node: its hardware, and the process that runs on it.
 
+mod direct_reads;
 mod event_loop;
 mod hardware;
 mod instance;

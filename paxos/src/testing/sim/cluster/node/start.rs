@@ -129,6 +129,7 @@ fn recover(cx: &mut Context<'_, '_>, incarnation: Incarnation, opened: &Opened) 
     let snapshot = opened.found.newest.clone();
     let upto = snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto);
     let state = cx.hardware.disk.durable.group(cx.group.id());
+    cx.group.oracle.conformance.advance(cx.world.now);
     let restarted = cx.group.oracle.restarted(cx.hardware.acceptor(), state, upto);
     cx.world.require_unless_altered(cx.hardware.id, restarted)?;
     observe_start(&mut cx.world.coverage, state, upto);

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::behavior::{Action, Behavior, Table, ballot_of, number};
+use super::{
+    behavior::{Action, Behavior, Table, ballot_of, number},
+    learning::commit_record,
+};
 use crate::{
     core::Reported,
     types::{Slot, WriteOp},
@@ -25,7 +28,7 @@ pub(super) fn write(behavior: &mut Behavior, node: u64, ops: &[&WriteOp], fence:
                     behavior.force(Action::Vote, &arguments);
                 } else if !behavior.attempt(Action::Vote, &arguments) {
                     commit(behavior, node, slot.previous(), later, fence);
-                    behavior.take(Action::Commit, &arguments);
+                    commit_record(behavior, node, slot.0, number(*ballot));
                     continue;
                 }
                 if ballot.node.0 == node {
@@ -53,7 +56,7 @@ fn commit(behavior: &mut Behavior, node: u64, chosen: Slot, later: &[&WriteOp], 
         }
     }
     for slot in behavior.get(Table::Committed, &[node]) + 1..=chosen.0 {
-        if !behavior.take(Action::Commit, &[node, slot, behavior.get(Table::Record, &[node, slot])]) {
+        if !commit_record(behavior, node, slot, behavior.get(Table::Record, &[node, slot])) {
             break;
         }
     }
@@ -67,11 +70,12 @@ fn trim(behavior: &mut Behavior, node: u64, upto: Slot, fence: Option<Slot>) {
 
 /// After a removal, the log may have a lower promise than the tombstone.
 fn promise(behavior: &mut Behavior, node: u64, ballot: u64) {
+    behavior.attempt(Action::Campaign, &[ballot, behavior.get(Table::Top, &[])]);
     if behavior.attempt(Action::Promise, &[node, ballot]) {
         collect_reports(behavior, node);
         // A sole voter sends no `Prepare`.
         if ballot_of(ballot).node.0 == node {
-            expire_grants(behavior, node, ballot);
+            release_grants(behavior, node, ballot);
             behavior.attempt(Action::Support, &[node, ballot]);
         }
     }
@@ -105,16 +109,18 @@ pub(super) fn report(behavior: &mut Behavior, node: u64, ballot: u64, chosen: Sl
 
 pub(super) fn support(behavior: &mut Behavior, node: u64, ballot: u64) {
     if !behavior.has(Table::Supports, &[node, behavior.get(Table::Disk, &[node]), ballot]) {
-        expire_grants(behavior, node, ballot);
+        release_grants(behavior, node, ballot);
         behavior.force(Action::Support, &[node, ballot]);
     }
 }
 
-fn expire_grants(behavior: &mut Behavior, node: u64, below: u64) {
-    let disk = behavior.get(Table::Disk, &[node]);
-    for [grantor, with, ballot, _] in behavior.keys(Table::Granted) {
-        if grantor == node && with == disk && ballot < below {
-            behavior.attempt(Action::Expire, &[node, ballot]);
+fn release_grants(behavior: &mut Behavior, node: u64, below: u64) {
+    for [grantor, ballot, ..] in behavior.keys(Table::BoundSince) {
+        if grantor == node && ballot < below {
+            if ballot_of(ballot).node.0 == node {
+                behavior.take(Action::GiveUpLease, &[ballot]);
+            }
+            behavior.attempt(Action::Release, &[node, ballot]);
         }
     }
 }

@@ -46,7 +46,9 @@ names! {
     Acknowledge = "acknowledge", Choose = "choose", Commit = "commit", SaveSnapshot = "save_snapshot", Trim = "trim",
     Damage = "damage", ReplaceDisk = "replace_disk", Remove = "remove", Fence = "fence", BeginRead = "begin_read",
     Confirm = "confirm", AnswerRead = "answer_read", Grant = "grant", HoldLease = "hold_lease",
-    EndLease = "end_lease", Expire = "expire",
+    Tick = "tick", Restart = "restart", GiveUpLease = "give_up_lease", Release = "release", Campaign = "campaign",
+    Lead = "lead", LeaderLearns = "leader_learns", LeaderRecalls = "leader_recalls", Repair = "repair",
+    LearnFromLeader = "learn_from_leader", LearnFromPeer = "learn_from_peer",
 }
 
 names! {
@@ -54,8 +56,9 @@ names! {
     Voter = "voter", Admitted = "admitted", Succeeds = "succeeds", Disk = "disk", Promised = "promised",
     Record = "record", Damaged = "damaged", Last = "last", Committed = "committed", Trimmed = "trimmed",
     EmptyAfter = "empty_after", HasReported = "has_reported", Reported = "reported", Supports = "supports",
-    Acknowledged = "acknowledged", Granted = "granted", Value = "value", Basis = "basis", Lease = "lease",
-    Top = "top", Epoch = "epoch", LastRead = "last_read",
+    Acknowledged = "acknowledged", BoundSince = "bound_since", Value = "value", Basis = "basis", Lease = "lease",
+    Top = "top", Epoch = "epoch", LastRead = "last_read", Floor = "floor", Index = "index", Learned = "learned",
+    Now = "now", Elapsed = "elapsed", LeaseSince = "lease_since",
 }
 
 names! { Sort, sort: Node = "Node", Ballot = "Ballot", }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::behavior::{Action, Behavior, Table, number};
+use super::{
+    behavior::{Action, Behavior, Table, number},
+    learning::learn_lowest,
+};
 use crate::types::{Ballot, Entry, NodeId, Slot};
 
 #[derive(Debug, Default)]
@@ -15,8 +18,22 @@ pub(super) struct Leaders {
 }
 
 impl Leaders {
-    pub(super) fn note_start(&mut self, ballot: Ballot, start: Slot) {
-        self.starts.entry(ballot).and_modify(|known| *known = start.min(*known)).or_insert(start);
+    pub(super) fn note_start(&mut self, behavior: &mut Behavior, ballot: Ballot, start: Slot) {
+        if self.starts.get(&ballot).is_none_or(|known| start < *known) {
+            self.starts.insert(ballot, start);
+            let index = start.previous().0;
+            let recorded = learn_lowest(behavior, behavior.get(Table::Epoch, &[index]));
+            behavior.force(Action::Lead, &[number(ballot), index, recorded]);
+        }
+    }
+
+    /// Checks the commit index in a leader's message, from which followers learn its proposals.
+    pub(super) fn announce(&mut self, behavior: &mut Behavior, ballot: Ballot, chosen: Slot) {
+        self.claim(behavior, ballot.node, chosen);
+        let next = Slot(behavior.get(Table::Index, &[number(ballot)]) + 1);
+        if next <= chosen && self.proposals.contains_key(&(next, ballot)) {
+            behavior.require(Action::Choose, &[number(ballot), next.0]);
+        }
     }
 
     /// An entry has appeared in a write or a message.
@@ -29,6 +46,7 @@ impl Leaders {
             }
             return;
         }
+        self.note_start(behavior, ballot, slot);
         // Of the votes that the leader may have adopted, the highest allows the most.
         let mut rivals = self.proposals.range((slot, Ballot::ZERO)..(slot.next(), Ballot::ZERO));
         let adopted =
@@ -65,10 +83,21 @@ impl Leaders {
         let Some(open) = self.open.get_mut(&node) else { return };
         while let Some((&slot, &ballot)) = open.first_key_value()
             && slot <= upto
-            && (behavior.attempt(Action::Choose, &[number(ballot), slot.0])
-                || slot.0 <= behavior.get(Table::Top, &[]))
+            && (advance(behavior, number(ballot), slot.0) || slot.0 <= behavior.get(Table::Top, &[]))
         {
             open.pop_first();
         }
     }
+}
+
+/// Advances a leader's commit index to `slot`, if any rule allows that.
+fn advance(behavior: &mut Behavior, ballot: u64, slot: u64) -> bool {
+    if [Action::Choose, Action::LeaderRecalls]
+        .into_iter()
+        .any(|action| behavior.attempt(action, &[ballot, slot]))
+    {
+        return true;
+    }
+    let lowest = learn_lowest(behavior, slot);
+    behavior.attempt(Action::LeaderLearns, &[ballot, slot, lowest])
 }

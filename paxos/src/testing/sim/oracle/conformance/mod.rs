@@ -2,16 +2,17 @@
 //!
 //! Each durable write, message, commit index, read and lease becomes steps of the specification, or repeats a fact that
 //! an earlier step has established. Where an event does not show an argument, any value will do that the specification
-//! allows. Steps that leave no trace, such as the end of a grant, are taken when they are needed and allowed.
+//! allows. Steps that leave no trace, such as the release of a grant, are taken when they are needed and allowed.
 //!
 //! This module decides only which steps to take. All conditions come from the specification.
 
 mod acceptors;
 mod behavior;
 mod leaders;
+mod learning;
 mod reads;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 pub(crate) use self::behavior::StepCounts;
 use self::{
@@ -21,7 +22,7 @@ use self::{
 };
 use super::{Acceptor, Check};
 use crate::{
-    core::{Endorsement, Extension, Input, Message, Output},
+    core::{Endorsement, Extension, Input, Lease, Message, Output},
     testing::sim::disk::DiskState,
     types::{Ballot, Entry, Membership, NodeId, Slot, WriteOp},
 };
@@ -56,12 +57,18 @@ impl Conformance {
         &self.leaders.proposals
     }
 
+    /// The highest commit index that any replica has had.
+    pub(crate) fn commit_index(&self) -> Slot {
+        Slot(self.behavior.get(Table::Top, &[]))
+    }
+
     pub(crate) fn has_lease(&self, node: NodeId) -> bool {
-        self.reads.has_lease(node)
+        self.reads.lease_holders.contains(&node)
     }
 
     pub(crate) fn started(&mut self, acceptor: Acceptor, disk: &DiskState) -> Check {
         self.behavior.mount(acceptor);
+        self.behavior.take(Action::Restart, &[acceptor.0.0]);
         self.reread(acceptor.0, disk)
     }
 
@@ -72,12 +79,22 @@ impl Conformance {
     }
 
     pub(crate) fn stopped(&mut self, node: NodeId) {
-        self.reads.end_leases(&mut self.behavior, |holder, _| holder.node == node);
+        self.reads.lease_holders.remove(&node);
     }
 
-    /// Ends the leases that have run out. `now` is true time, in any unit.
+    /// Call this before any event. `unit` is that of true time and of the clocks.
+    pub(crate) fn enable_leases(&mut self, lease: Lease, unit: Duration) {
+        // This ignores `Lease::usable`, which is under test.
+        let on_fastest_clock = lease.duration * 1_000 / (1_000 + lease.max_drift_permille.min(1_000));
+        let rounding = u128::from(lease.max_drift_permille > 0);
+        self.reads.lease_span =
+            (on_fastest_clock.as_nanos() / unit.as_nanos()).saturating_sub(rounding) as u64;
+        self.advance(0);
+    }
+
+    /// `now` is true time.
     pub(crate) fn advance(&mut self, now: u64) {
-        self.reads.end_leases(&mut self.behavior, |_, until| until <= now);
+        self.reads.tick(&mut self.behavior, now);
     }
 
     /// The node is about to write a fence at this slot.
@@ -99,7 +116,7 @@ impl Conformance {
             Output::ReadReady { token, slot, lease } => {
                 leaders.claim(behavior, node, slot);
                 if let Some(ballot) = lease {
-                    reads.hold_lease(behavior, ballot, slot, 0);
+                    reads::hold_lease(behavior, ballot, slot, 0);
                 } else {
                     reads.confirm_own_ballot(behavior, node);
                     reads.answer(behavior, node, token, slot);
@@ -114,7 +131,10 @@ impl Conformance {
     pub(crate) fn observed(&mut self, node: NodeId, chosen: Slot, lease: Option<(Ballot, u64)>) -> Check {
         self.leaders.claim(&mut self.behavior, node, chosen);
         match lease {
-            Some((ballot, until)) => self.reads.hold_lease(&mut self.behavior, ballot, chosen, until),
+            Some((ballot, until)) => {
+                self.reads.lease_holders.insert(node);
+                reads::hold_lease(&mut self.behavior, ballot, chosen, until);
+            }
             None => self.stopped(node),
         }
         self.behavior.verdict(node)
@@ -158,18 +178,21 @@ impl Conformance {
                 acceptors::report(behavior, node.0, number(*ballot), *chosen, reported);
             }
             Message::Accept { ballot, start, first, entries, chosen } => {
-                leaders.note_start(*ballot, *start);
+                leaders.note_start(behavior, *ballot, *start);
                 for (slot, entry) in (first.0..).map(Slot).zip(entries) {
                     leaders.propose(behavior, slot, *ballot, entry);
                 }
-                leaders.claim(behavior, node, *chosen);
+                leaders.announce(behavior, *ballot, *chosen);
             }
             Message::Heartbeat { ballot, start, chosen, .. }
             | Message::TakeOver { ballot, start, chosen, .. }
             | Message::Rest { ballot, start, chosen, .. }
             | Message::Chosen { ballot, start, chosen } => {
-                leaders.note_start(*ballot, *start);
-                leaders.claim(behavior, node, *chosen);
+                leaders.note_start(behavior, *ballot, *start);
+                leaders.announce(behavior, *ballot, *chosen);
+                if let Message::TakeOver { .. } = message {
+                    behavior.take(Action::GiveUpLease, &[number(*ballot)]);
+                }
             }
             Message::Accepted { ballot, upto, chosen } => self.acknowledged(node, *ballot, *chosen, *upto),
             Message::HeartbeatReply { ballot, pulse } => {

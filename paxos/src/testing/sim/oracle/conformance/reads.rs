@@ -17,8 +17,10 @@ pub(super) struct Reads {
     numbers: BTreeMap<(NodeId, Token), u64>,
     /// The ballots that may have given a read index.
     answering: BTreeSet<u64>,
-    /// When each lease ends.
-    leases: BTreeMap<Ballot, u64>,
+    /// The span of assumption 5.
+    pub(super) lease_span: u64,
+    /// The nodes that held a lease when they were last observed.
+    pub(super) lease_holders: BTreeSet<NodeId>,
 }
 
 impl Reads {
@@ -48,22 +50,22 @@ impl Reads {
         behavior.force_any(Action::AnswerRead, candidates);
     }
 
-    pub(super) fn hold_lease(&mut self, behavior: &mut Behavior, ballot: Ballot, chosen: Slot, until: u64) {
-        let next = chosen.0 + 1;
-        if behavior.get(Table::Lease, &[number(ballot)]) != next {
-            behavior.grant(ballot.node.0, number(ballot));
-            behavior.take(Action::HoldLease, &[number(ballot), next]);
-        }
-        self.leases.insert(ballot, until);
-    }
-
-    pub(super) fn end_leases(&mut self, behavior: &mut Behavior, ends: impl Fn(Ballot, u64) -> bool) {
-        for (ballot, _) in self.leases.extract_if(.., |ballot, until| ends(*ballot, *until)) {
-            behavior.take(Action::EndLease, &[number(ballot)]);
+    /// The specification's time is ahead by the span and one unit, so that its zero has always elapsed.
+    pub(super) fn tick(&self, behavior: &mut Behavior, now: u64) {
+        if self.lease_span > 0 && behavior.get(Table::Elapsed, &[]) <= now {
+            behavior.take(Action::Tick, &[now + 1 + self.lease_span, now + 1]);
         }
     }
+}
 
-    pub(super) fn has_lease(&self, node: NodeId) -> bool {
-        self.leases.keys().any(|ballot| ballot.node == node)
+/// `until` is the end of the lease, or zero if it is only known to hold now.
+pub(super) fn hold_lease(behavior: &mut Behavior, ballot: Ballot, chosen: Slot, until: u64) {
+    let own = number(ballot);
+    let next = chosen.0 + 1;
+    // A sole voter's lease begins now, but its clock has rounded the end.
+    let since = (until.max(behavior.get(Table::Elapsed, &[])) + 1).min(behavior.get(Table::Now, &[]));
+    if behavior.get(Table::Lease, &[own]) != next || behavior.get(Table::LeaseSince, &[own]) < since {
+        behavior.grant(ballot.node.0, own);
+        behavior.take(Action::HoldLease, &[own, next, since]);
     }
 }
