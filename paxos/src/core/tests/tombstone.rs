@@ -31,6 +31,7 @@ fn a_successor_keeps_the_promise_and_the_highest_slot_until_it_has_learned_that(
     for slot in [1, 2] {
         node.hear(2, learned(slot, Entry::NOOP));
         assert_eq!(node.replica.abstains(), slot == 1);
+        assert_eq!(node.replica.base.could_lead(), slot == 2);
     }
 }
 
