@@ -20,7 +20,7 @@ fn changes(action: &str, arguments: &[u64]) -> bool {
         ("propose", &[ballot, slot, entry, _, adopted]) => {
             adopted > 0 || entry == ballot + 1 || [slot, entry] == [1, 1]
         }
-        ("lead" | "leader_learns", [_, 1, _]) => true,
+        ("lead", [2, 1, 1]) | ("leader_learns", [1, 1, 2]) => true,
         _ => writes(action, arguments),
     }
 }
@@ -47,7 +47,7 @@ const LEASE_AFTER_REPLACEMENT: Instance = Instance {
     ballots: 2,
     slots: 2,
     includes: |action, arguments| match (action, arguments) {
-        ("promise", [0, 2]) | ("vote" | "grant", [2, ..]) => false,
+        ("promise", [0, 2]) | ("grant", [2, _]) | ("vote", [2, _, 1] | [2, 2, _]) => false,
         ("propose", [1, slot, entry, ..]) => [*slot, *entry] == [1, 1],
         ("tick", [1, 0]) | ("grant", [_, 1]) | ("hold_lease", [1, 2, 1]) => true,
         _ => changes(action, arguments),
