@@ -69,8 +69,12 @@ fn an_operator_skips_a_command_that_aborts_every_node() {
     assert_eq!((probe("/livez"), probe("/readyz")), (200, 503));
     assert!(Client::of_node(cluster.resp[0]).say(&format!("KV.SKIP {slot}")).contains("NOAUTH"));
     assert_eq!(kvstore(&cluster, &["skip", "1"]).0, Some(3));
-    let (code, saved) =
-        kvstore(&cluster, &["backup", "save", cluster.directory.path().join("paused").to_str().unwrap()]);
+    // A node disconnects its clients once, when it has had no leader for three seconds.
+    let (code, saved) = eventually("an uninterrupted backup", || {
+        let result =
+            kvstore(&cluster, &["backup", "save", cluster.directory.path().join("paused").to_str().unwrap()]);
+        if result.1.contains("was interrupted") { Err(result) } else { Ok(result) }
+    });
     assert!(
         code == Some(0) && saved.contains(&format!("before the poison command in slot {slot}")),
         "{saved}"
