@@ -23,7 +23,7 @@ use super::{
     verified::Verified,
 };
 
-/// Writers are slowed down from a quarter of this size of the buffer on, and stop at it.
+/// The capacity of the buffer. Writers are throttled once it is a quarter full.
 const MAX_BYTES: usize = 8 * BATCH_BYTES;
 const MAX_DELAY: Duration = Duration::from_millis(50);
 /// The memory that a change takes in addition to its bytes.

@@ -35,7 +35,7 @@ fn a_successor_keeps_the_promise_and_the_highest_slot_until_it_has_learned_that(
     }
 }
 
-fn beside_empty_peers(identity: Option<u64>) -> Subject {
+fn with_empty_peers(identity: Option<u64>) -> Subject {
     let mut node = Subject::new();
     node.replica.inherit(tombstone([(identity, 5)]));
     for peer in [2, 3] {
@@ -46,12 +46,12 @@ fn beside_empty_peers(identity: Option<u64>) -> Subject {
 
 #[test]
 fn empty_peers_prove_no_new_bootstrap_once_an_entry_or_a_membership_appears() {
-    assert!(beside_empty_peers(None).replica.revise_tombstone().is_some());
-    let mut node = beside_empty_peers(None);
+    assert!(with_empty_peers(None).replica.revise_tombstone().is_some());
+    let mut node = with_empty_peers(None);
     node.hear(2, accept(1, Entry::NOOP, 0));
     assert_eq!(node.replica.revise_tombstone(), None);
 
-    let mut node = beside_empty_peers(Some(1));
+    let mut node = with_empty_peers(Some(1));
     assert!(!node.replica.abstains() && !node.replica.base.awaits_identity());
     node.hear(2, learned(1, voters(2, &[1, 2, 3]).to_entry()));
     assert!(node.replica.abstains());
