@@ -80,7 +80,8 @@ impl CheckpointStore for FileSnapshots {
         for name in files.names()? {
             if matches!(name.kind, Kind::Whole | Kind::Damaged) && name.upto <= upto {
                 let path = files.path(name);
-                match self.disk.remove_gradually(&path) {
+                let sync_parent = || self.sync_or_poison(&files.directory).map_err(io::Error::other);
+                match self.disk.remove_gradually(&path, sync_parent) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         return Err(failed("removing", &path)(error));
                     }

@@ -120,7 +120,11 @@ impl Disk {
 
     /// Like `remove`, but leaves the disk to others for half of the time that freeing the blocks takes. A file
     /// that has another link or a [reader](open_shared) stays whole.
-    pub(super) fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn remove_gradually(
+        &self,
+        path: &Path,
+        sync_parent: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
         let file = File::options().write(true).open(path);
         self.remove(path)?;
         let Some(file) = file.ok().filter(|file| file.try_lock().is_ok()) else { return Ok(()) };
@@ -129,7 +133,7 @@ impl Disk {
             return Ok(());
         }
         // A crash must not bring back a truncated file.
-        path.parent().map_or(Ok(()), |parent| self.sync_directory(parent))?;
+        sync_parent()?;
         for steps in (0..metadata.len() / FREE_BYTES).rev() {
             let began = Instant::now();
             file.set_len(steps * FREE_BYTES)?;

@@ -539,7 +539,7 @@ fn a_large_file_is_freed_gradually_unless_it_has_a_reader_or_another_link() {
         if has_link {
             fs::hard_link(&path, directory.path().join("link")).unwrap();
         }
-        Disk::default().remove_gradually(&path).unwrap();
+        Disk::default().remove_gradually(&path, || Ok(())).unwrap();
         assert!(!path.exists());
         assert_eq!(file.metadata().unwrap().len(), left * FREE_BYTES);
     }
