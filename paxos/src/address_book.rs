@@ -29,6 +29,8 @@ pub struct AddressBook {
     departed: Vec<(NodeId, String)>,
     /// Addresses that override those in the memberships.
     hints: BTreeMap<NodeId, String>,
+    /// The old and the new address of each member's last move, which the groups record one after another.
+    moves: BTreeMap<NodeId, (String, String)>,
     /// Derived from the fields above by `refresh`.
     members: BTreeMap<NodeId, String>,
     reached: BTreeMap<NodeId, String>,
@@ -55,9 +57,12 @@ impl AddressBook {
         let address = |of: &Membership, node| of.member(node).map(|member| member.address.clone());
         // An address change in the membership is newer than any hint for that node.
         self.hints.retain(|node, _| address(&before, *node) == address(membership, *node));
-        let has_left = |member: &Member| membership.member(member.node).is_none();
-        for member in before.members.into_iter().filter(has_left) {
-            self.depart(member.node, member.address);
+        for member in before.members {
+            match address(membership, member.node) {
+                None => self.depart(member.node, member.address),
+                Some(new) if new == member.address => {}
+                Some(new) => _ = self.moves.insert(member.node, (member.address, new)),
+            }
         }
     }
 
@@ -149,8 +154,17 @@ impl AddressBook {
             let left = self.pending.get(group).map_or(&[][..], |next| &next.left);
             of.members.iter().map(|member| left.iter().find(|it| it.node == member.node).unwrap_or(member))
         });
-        let members: BTreeMap<NodeId, String> =
+        let mut members: BTreeMap<NodeId, String> =
             current.chain(self.pending.values().flat_map(|of| &of.members)).map(entry).collect();
+        self.moves.retain(|node, (_, new)| {
+            let mut latest = self.in_force.iter().map(|(group, of)| self.pending.get(group).unwrap_or(of));
+            latest.any(|of| of.member(*node).is_some_and(|member| member.address == *new))
+        });
+        for (node, (old, new)) in &self.moves {
+            if members.get(node) == Some(old) {
+                members.insert(*node, new.clone());
+            }
+        }
         let left = all().flat_map(|of| &of.left).map(entry);
         let mut reached: BTreeMap<NodeId, String> = left.chain(self.departed.iter().cloned()).collect();
         reached.extend(members.clone());
@@ -193,6 +207,28 @@ mod tests {
         assert_eq!(address(&book, 1).as_deref(), Some("new"));
         book.put_in_force(GROUP, membership(3, &[(1, "other")]));
         assert_eq!(address(&book, 1).as_deref(), Some("other"));
+    }
+
+    #[test]
+    fn a_move_holds_from_the_first_group_that_records_it() {
+        for groups in [[1, 2, 3], [2, 3, 1], [3, 1, 2]].map(|order| order.map(GroupId)) {
+            let mut book = AddressBook::default();
+            for (version, now) in (1..).zip(["a", "b", "a", "c"]) {
+                for group in groups {
+                    book.put_in_force(group, membership(version, &[(1, now)]));
+                    assert_eq!(address(&book, 1).as_deref(), Some(now), "group {group}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_replayed_move_does_not_override_the_other_groups() {
+        let mut book = book(membership(3, &[(1, "a")]));
+        book.hear_of(GroupId(0), membership(3, &[(1, "a")]));
+        book.put_in_force(GroupId(0), membership(1, &[(1, "a")]));
+        book.put_in_force(GroupId(0), membership(2, &[(1, "b")]));
+        assert_eq!(address(&book, 1).as_deref(), Some("a"));
     }
 
     #[test]

@@ -56,9 +56,9 @@ impl Case {
         cases.filter(|case| case.operation.roles.contains(&case.role()))
     }
 
-    /// Whether another case differs only in the ids of the leader's peers.
+    /// Whether another case differs only in which of the leader's peers is the witness.
     pub(super) fn is_mirror_image(self) -> bool {
-        self.witness.map_or(self.subject > 1, |node| node == 1)
+        self.witness == Some(1)
     }
 
     fn role(self) -> Role {
