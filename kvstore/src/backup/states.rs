@@ -11,8 +11,8 @@ use std::{
 
 use bytes::BytesMut;
 use kvstore_engine::{
-    BackupRecord, Functions, Kind, Machine, Shards, Store, ValueCache, changes, parts, session_limits,
-    try_restore_record,
+    BackupRecord, Functions, Kind, Machine, Shards, Store, ValueCache, changes, extras, parts,
+    session_limits, try_restore_record,
 };
 use paxos::{
     ChosenMembership, GroupId, Member, Membership, Slot, SnapshotError, SnapshotHeader, SnapshotStore,
@@ -264,15 +264,10 @@ pub(super) fn write_state(file: &mut Writer<impl Write>, state: Store) -> io::Re
         };
         let len = stored.string_len();
         if record.kind != Kind::String {
-            for (number, part) in parts(stored).enumerate() {
+            for (number, batch) in extras(stored).commands(record.key, parts(stored)).enumerate() {
                 commands.clear();
-                part::encode([&part], record.key, &mut commands);
+                part::encode_commands(batch, &mut commands);
                 file.record(&Record { is_more: number > 0, value: &commands, ..record })?;
-            }
-            for words in kvstore_engine::producer_commands(stored) {
-                commands.clear();
-                resp::write::command(&mut commands, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
-                file.record(&Record { is_more: true, value: &commands, ..record })?;
             }
         } else if len <= MAX_WHOLE_STRING_BYTES {
             file.record(&Record { value: &stored.read_string(0..len), ..record })?;

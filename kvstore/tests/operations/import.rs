@@ -2,6 +2,7 @@
 
 mod follow;
 mod from_redis;
+mod streams;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

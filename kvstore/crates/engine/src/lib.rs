@@ -147,7 +147,7 @@ pub use self::{
         },
         users::Users,
     },
-    types::parts::{parts, producer_commands},
+    types::parts::{extras, parts},
 };
 
 /// All operations: a constant for each, and lookup by name or opcode.

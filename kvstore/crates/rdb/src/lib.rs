@@ -22,6 +22,8 @@
 
 mod error;
 #[doc(hidden)]
+pub mod extras;
+#[doc(hidden)]
 pub mod functions;
 #[doc(hidden)]
 pub mod packed;
@@ -36,7 +38,7 @@ pub mod write;
 pub use self::{
     error::RdbError,
     packs::Dialect,
-    snapshot::{FUNCTION_LIBRARY, Key, Snapshot, read_dump},
+    snapshot::{FUNCTION_LIBRARY, Key, Snapshot, read_dump, read_whole_dump},
     value::Value,
 };
 

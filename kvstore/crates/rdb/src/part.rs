@@ -85,7 +85,7 @@ impl std::fmt::Display for StreamId {
 /// A command name followed by its arguments.
 pub type Words = Vec<Vec<u8>>;
 
-fn words<const N: usize>(words: [&[u8]; N]) -> Words {
+pub(crate) fn words<const N: usize>(words: [&[u8]; N]) -> Words {
     words.map(<[u8]>::to_vec).into()
 }
 
@@ -266,9 +266,14 @@ impl Part {
 
 /// Appends the commands for `parts` to `out` in RESP and returns the number of commands.
 pub fn encode<'a>(parts: impl IntoIterator<Item = &'a Part>, key: &[u8], out: &mut BytesMut) -> usize {
-    let commands = parts.into_iter().flat_map(|part| part.commands(key));
+    encode_commands(parts.into_iter().flat_map(|part| part.commands(key)), out)
+}
+
+/// Like [`encode`], for any commands.
+#[doc(hidden)]
+pub fn encode_commands(commands: impl IntoIterator<Item = Words>, out: &mut BytesMut) -> usize {
     let write = |words: Words| command(out, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
-    commands.map(write).count()
+    commands.into_iter().map(write).count()
 }
 
 /// Formats a score as a command argument.

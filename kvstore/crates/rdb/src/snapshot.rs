@@ -4,6 +4,7 @@ use std::io::Read;
 
 use super::{
     error::{RdbError, Result},
+    extras::Extras,
     functions::LIBRARY_OPCODE,
     packed::crc64,
     packs::Dialect,
@@ -137,6 +138,11 @@ impl<R: Read> Snapshot<R> {
 
     /// Reads the next key. Returns `None` at the end of the file, after verifying the checksum.
     pub fn key(&mut self) -> Result<Option<Key>> {
+        Ok(self.whole_key()?.map(|(key, _)| key))
+    }
+
+    #[doc(hidden)]
+    pub fn whole_key(&mut self) -> Result<Option<(Key, Extras)>> {
         let mut deadline = None;
         while !self.is_at_end {
             match self.reader.byte()? {
@@ -181,14 +187,14 @@ impl<R: Read> Snapshot<R> {
                 }
                 kind if kind < 200 => {
                     let name = self.reader.string()?;
-                    let value = self.value(kind).map_err(|error| match error {
+                    let (value, extras) = self.whole_value(kind).map_err(|error| match error {
                         RdbError::Newer { at, what } => {
                             let key: String = name.escape_ascii().take(80).map(char::from).collect();
                             RdbError::Newer { at, what: format!("{what} (key '{key}')") }
                         }
                         error => error,
                     })?;
-                    return Ok(Some(Key { database: self.database, name, deadline, value }));
+                    return Ok(Some((Key { database: self.database, name, deadline, value }, extras)));
                 }
                 code => return Err(self.reader.newer(format!("opcode {code}"))),
             }
@@ -199,7 +205,13 @@ impl<R: Read> Snapshot<R> {
     /// Reads a value of the RDB type `kind`.
     #[doc(hidden)]
     pub fn value(&mut self, kind: u8) -> Result<Value> {
-        read_value(&mut self.reader, kind, self.is_valkey)
+        read_value(&mut self.reader, kind, self.is_valkey, None)
+    }
+
+    #[doc(hidden)]
+    pub fn whole_value(&mut self, kind: u8) -> Result<(Value, Extras)> {
+        let mut extras = Extras::default();
+        Ok((read_value(&mut self.reader, kind, self.is_valkey, Some(&mut extras))?, extras))
     }
 
     fn end(&mut self) -> Result<()> {
@@ -221,13 +233,19 @@ const KEY_METADATA: &str = "modules' metadata on keys";
 
 /// Decodes the reply to `DUMP`: a type, a value, the RDB version and a checksum.
 pub fn read_dump(payload: &[u8]) -> Result<Value> {
+    read_whole_dump(payload).map(|(value, _)| value)
+}
+
+#[doc(hidden)]
+pub fn read_whole_dump(payload: &[u8]) -> Result<(Value, Extras)> {
     let truncated = || RdbError::Cut { at: payload.len() as u64 };
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(truncated)?;
     let (value, version) = checked.split_last_chunk().ok_or_else(truncated)?;
-    let mut reader = Reader::new(value, Dialect::Redis);
+    let mut dump = Snapshot::within(value, Dialect::Redis);
     if crc64(0, checked) != u64::from_le_bytes(*checksum) {
-        return Err(reader.damaged("the checksum does not match"));
+        return Err(dump.reader.damaged("the checksum does not match"));
     }
-    let kind = reader.byte()?;
-    read_value(&mut reader, kind, u16::from_le_bytes(*version) >= FIRST_VALKEY_VERSION)
+    dump.set_dump_version(u16::from_le_bytes(*version));
+    let kind = dump.reader.byte()?;
+    dump.whole_value(kind)
 }

@@ -1,7 +1,10 @@
 //! Decoding of values by RDB type.
 
+use std::collections::BTreeSet;
+
 use super::{
     error::Result,
+    extras::{Extras, Message, Producers, Released},
     packs::{intset, ziplist, zipmap},
     part::{Field, Part, StreamId},
     reader::AnyReader,
@@ -21,8 +24,13 @@ pub enum Value {
 /// The maximum number of elements in a part.
 const ELEMENTS_PER_PART: u64 = 256;
 
-/// Reads a value of the RDB type `kind`.
-pub(crate) fn read_value(r: &mut AnyReader<'_>, kind: u8, is_valkey: bool) -> Result<Value> {
+/// Reads a value of the RDB type `kind`. Idempotent IDs take from the memory budget only if `extras` are wanted.
+pub(crate) fn read_value(
+    r: &mut AnyReader<'_>,
+    kind: u8,
+    is_valkey: bool,
+    extras: Option<&mut Extras>,
+) -> Result<Value> {
     let parts = match kind {
         0 => return r.string().map(Value::String),
         7 => {
@@ -49,7 +57,7 @@ pub(crate) fn read_value(r: &mut AnyReader<'_>, kind: u8, is_valkey: bool) -> Re
             1 => Ok(Part::Elements(vec![r.string()?])),
             _ => r.listpack().map(Part::Elements),
         })?,
-        15 | 19 | 21 | 26 | 27 => stream(r, kind)?,
+        15 | 19 | 21 | 26 | 27 => stream(r, kind, extras)?,
         28 => {
             skip_array(r)?;
             return Ok(Value::Other("sparse array"));
@@ -147,7 +155,7 @@ fn decimal_score(r: &mut AnyReader<'_>) -> Result<f64> {
     }
 }
 
-fn stream(r: &mut AnyReader<'_>, kind: u8) -> Result<Vec<Part>> {
+fn stream(r: &mut AnyReader<'_>, kind: u8, extras: Option<&mut Extras>) -> Result<Vec<Part>> {
     let mut parts = Vec::new();
     for _ in 0..r.length()? {
         let first = r.string()?.try_into().map_err(|_| r.damaged("a stream ID is not 16 bytes long"))?;
@@ -165,19 +173,37 @@ fn stream(r: &mut AnyReader<'_>, kind: u8) -> Result<Vec<Part>> {
         deleted = StreamId(r.length()?, r.length()?);
         added = r.length()?;
     }
-    let groups = r.each(|r| consumer_group(r, kind))?;
+    let mut released = Vec::new();
+    let groups = r.each(|r| consumer_group(r, kind, &mut released))?;
     if entry_count == 0 {
         parts.push(Part::EmptyStream);
     }
     parts.push(Part::Stream { last, added, deleted });
     parts.extend(groups.into_iter().flatten());
-    if kind >= 26 {
+    if let Some(extras) = extras {
+        extras.released = released;
+        extras.producers = if kind >= 26 { producers(r)? } else { None };
+        extras.dangling = dangling(&parts, extras);
+    } else if kind >= 26 {
         skip_producers(r)?;
     }
     Ok(parts)
 }
 
-fn consumer_group(r: &mut AnyReader<'_>, kind: u8) -> Result<Vec<Part>> {
+fn dangling(parts: &[Part], extras: &Extras) -> BTreeSet<StreamId> {
+    let mut ids: BTreeSet<_> = extras.messages().map(|message| message.id).collect();
+    // The entries come first.
+    for part in parts.iter().rev() {
+        match part {
+            Part::Pending { id, .. } => _ = ids.insert(*id),
+            Part::Entry(id, _) => _ = ids.remove(id),
+            _ => {}
+        }
+    }
+    ids
+}
+
+fn consumer_group(r: &mut AnyReader<'_>, kind: u8, released: &mut Vec<Released>) -> Result<Vec<Part>> {
     let group = r.string()?;
     let last = StreamId(r.length()?, r.length()?);
     // The number of entries that the group has read; -1 means unknown.
@@ -197,6 +223,8 @@ fn consumer_group(r: &mut AnyReader<'_>, kind: u8) -> Result<Vec<Part>> {
     // Entries released with `XNACK` wait to be claimed. Like Redis, list them under an empty consumer name.
     let returned = if kind >= 27 { ids(r)? } else { Vec::new() };
     if !returned.is_empty() {
+        let has_unnamed_consumer = consumers.iter().any(|(name, _)| name.is_empty());
+        released.push(Released { group: group.clone(), ids: returned.clone(), has_unnamed_consumer });
         consumers.push((Vec::new(), returned));
     }
     for (name, ids) in consumers {
@@ -211,6 +239,27 @@ fn consumer_group(r: &mut AnyReader<'_>, kind: u8) -> Result<Vec<Part>> {
         }
     }
     Ok(parts)
+}
+
+/// `None` if the stream has the default limits and no idempotent IDs.
+fn producers(r: &mut AnyReader<'_>) -> Result<Option<Producers>> {
+    let seconds = r.length()?;
+    let max_messages = r.length()?;
+    let mut messages = Vec::new();
+    for _ in 0..r.length()? {
+        let producer = r.string()?;
+        for _ in 0..r.length()? {
+            r.reserve(1, producer.len())?;
+            messages.push(Message {
+                producer: producer.clone(),
+                name: r.string()?,
+                id: StreamId(r.length()?, r.length()?),
+            });
+        }
+    }
+    // The counters of added and of repeated messages.
+    r.skip_lengths(2)?;
+    Ok(Some(Producers { seconds, max_messages, messages }).filter(|it| *it != Producers::UNUSED))
 }
 
 /// Skips the deduplication state of a stream's idempotent producers.

@@ -1,18 +1,21 @@
 //! RDB encoding of values. Each type uses its simplest encoding, which all later Redis versions can read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BufMut;
 
 use super::{
+    extras::{Extras, Message, Producers, Released},
     packs::Dialect,
     part::{Field, Part, StreamId},
 };
 
-/// Redis rejects RDB versions newer than its own: 9 in Redis 5 and 6, 10 in Redis 7.0, 12 in Redis 7.4.
+/// Redis rejects RDB versions newer than its own: 9 in Redis 5 and 6, 10 in Redis 7.0, 12 in Redis 7.4,
+/// 14 in Redis 8.8.
 const PLAIN: u16 = 9;
 const STREAMS_WITH_COUNTS: u16 = 10;
 const FIELDS_WITH_TTLS: u16 = 12;
+const STREAMS_WITH_EXTRAS: u16 = 14;
 
 /// Encodes a string, preceded by its type byte. Also returns the RDB version used.
 pub fn string_value(value: &[u8]) -> (Vec<u8>, u16) {
@@ -23,6 +26,11 @@ pub fn string_value(value: &[u8]) -> (Vec<u8>, u16) {
 
 /// Encodes a collection, preceded by its type byte. Also returns the RDB version used.
 pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
+    whole_value(parts, &Extras::default(), dialect)
+}
+
+/// Like [`value`], in a newer encoding if `extras` needs it.
+pub fn whole_value(parts: Vec<Part>, extras: &Extras, dialect: Dialect) -> (Vec<u8>, u16) {
     let (mut kind, mut version, mut count, mut out) = (0, PLAIN, 0, Vec::new());
     let mut fields = Vec::new();
     let mut stream = Stream::default();
@@ -66,9 +74,16 @@ pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
         }
         write_fields(&mut out, &fields, earliest);
     }
+    if !extras.released.is_empty() || extras.producers.is_some() {
+        let mut whole = vec![27];
+        extras.released.iter().for_each(|released| stream.release(released));
+        stream.write(&mut whole, 27, dialect);
+        write_producers(&mut whole, extras.producers.as_ref().unwrap_or(&Producers::UNUSED));
+        return (whole, STREAMS_WITH_EXTRAS);
+    }
     let mut whole = vec![kind];
     if kind == 19 {
-        stream.write(&mut whole, dialect);
+        stream.write(&mut whole, kind, dialect);
         return (whole, version);
     }
     if kind == 24 {
@@ -95,6 +110,33 @@ fn write_fields(out: &mut Vec<u8>, fields: &[Field], earliest: Option<u64>) {
         string(out, name);
         string(out, value);
     }
+}
+
+fn write_producers(out: &mut Vec<u8>, Producers { seconds, max_messages, messages }: &Producers) {
+    let mut by_producer = BTreeMap::<&[u8], Vec<&Message>>::new();
+    for message in messages {
+        by_producer.entry(&message.producer).or_default().push(message);
+    }
+    length(out, *seconds);
+    length(out, *max_messages);
+    length(out, by_producer.len() as u64);
+    for (producer, messages) in by_producer {
+        string(out, producer);
+        length(out, messages.len() as u64);
+        for Message { name, id, .. } in messages {
+            string(out, name);
+            length(out, id.0);
+            length(out, id.1);
+        }
+    }
+    // The counters of added and of repeated messages.
+    length(out, messages.len() as u64);
+    length(out, 0);
+}
+
+fn write_ids(out: &mut Vec<u8>, ids: &[StreamId]) {
+    length(out, ids.len() as u64);
+    ids.iter().for_each(|id| out.put_slice(&raw(*id)));
 }
 
 /// Writes a variable-size, big-endian length.
@@ -139,6 +181,7 @@ struct Group {
     consumers: BTreeMap<Vec<u8>, Vec<StreamId>>,
     /// The delivery time and delivery count of each pending entry.
     pending: BTreeMap<StreamId, (u64, u64)>,
+    released: Vec<StreamId>,
 }
 
 impl Stream {
@@ -172,7 +215,17 @@ impl Stream {
         self.groups.iter_mut().rfind(|group| group.name == name)
     }
 
-    fn write(&self, out: &mut Vec<u8>, dialect: Dialect) {
+    fn release(&mut self, Released { group, ids, has_unnamed_consumer }: &Released) {
+        let Some(group) = self.group(group) else { return };
+        group.released.clone_from(ids);
+        if let Some(mut own) = group.consumers.remove(&b""[..]).filter(|_| *has_unnamed_consumer) {
+            let released: BTreeSet<_> = ids.iter().collect();
+            own.retain(|id| !released.contains(id));
+            group.consumers.insert(Vec::new(), own);
+        }
+    }
+
+    fn write(&self, out: &mut Vec<u8>, kind: u8, dialect: Dialect) {
         let blocks = self.entries.chunks(ENTRIES_PER_BLOCK);
         length(out, blocks.len() as u64);
         for block in blocks {
@@ -204,8 +257,14 @@ impl Stream {
                 string(out, name);
                 let seen = pending.iter().filter_map(|id| group.pending.get(id)).map(|(at, _)| *at).max();
                 out.put_u64_le(seen.unwrap_or_default());
-                length(out, pending.len() as u64);
-                pending.iter().for_each(|id| out.put_slice(&raw(*id)));
+                if kind >= 21 {
+                    // The active time; -1 means never.
+                    out.put_u64_le(seen.unwrap_or(u64::MAX));
+                }
+                write_ids(out, pending);
+            }
+            if kind >= 27 {
+                write_ids(out, &group.released);
             }
         }
     }

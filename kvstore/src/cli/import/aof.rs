@@ -7,17 +7,16 @@
 use std::{fmt, io::BufRead};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use kvstore_engine::{Replay, ValueCache};
+use kvstore_engine::{ClusterVersion, Replay, ValueCache};
 
 use super::{
     command_reader::{Command, CommandReader},
     report::printable,
     rewrite::{depends_on_server, rewrite},
     sink::{Sink, read_keys, unix_millis},
-    writer::skip_dangling_pending,
 };
 use crate::{
-    rdb::{self, Key, Snapshot},
+    rdb::{self, Key, Snapshot, extras::Extras},
     resp::{is, number},
 };
 
@@ -65,7 +64,7 @@ impl Aof {
         let mut offset = 0;
         if matches!(from.fill_buf()?, [b'R' | b'V', ..]) {
             let mut preamble = Snapshot::open(&mut from)?;
-            for source in read_keys(&mut preamble, sink, |sink, key| self.load(key, sink))? {
+            for source in read_keys(&mut preamble, sink, |sink, key, extras| self.load(key, extras, sink))? {
                 let loaded = self.dataset.execute(0, b"FUNCTION", &[b"LOAD", b"REPLACE", &source]);
                 loaded.map_err(|error| anyhow!("cannot load a function library: {error}"))?;
             }
@@ -101,23 +100,22 @@ impl Aof {
     pub(super) fn finish(self, sink: &mut Sink) -> Result<()> {
         sink.report.is_replayed = true;
         self.dataset.libraries().try_for_each(|source| sink.add_library(source))?;
-        self.dataset
-            .try_keys()
-            .try_for_each(|key| sink.add(key.context("cannot read a value in --spool-dir")?))
+        self.dataset.whole_keys().try_for_each(|read| {
+            let (key, extras) = read.context("cannot read a value in --spool-dir")?;
+            sink.add(key, &extras)
+        })
     }
 
-    fn load(&mut self, key: Key, sink: &mut Sink) -> Result<()> {
+    fn load(&mut self, key: Key, extras: &Extras, sink: &mut Sink) -> Result<()> {
         let (Ok(database), rdb::Value::String(_) | rdb::Value::Parts(_)) =
             (u8::try_from(key.database), &key.value)
         else {
             // The sink reports why it cannot be stored.
-            return sink.add(key);
+            return sink.add(key, extras);
         };
-        if let rdb::Value::Parts(parts) = &key.value {
-            skip_dangling_pending(&key.name, parts, &mut sink.report);
-        }
-        let loaded = self.dataset.load(database, &key);
-        loaded.map_err(|error| anyhow!("cannot load key {}: {error}", printable(&key.name)))
+        let name = key.name.clone();
+        let loaded = self.dataset.load_whole(database, key, extras);
+        loaded.map_err(|error| anyhow!("cannot load key {}: {error}", printable(&name)))
     }
 
     /// Any failure is fatal: Redis only logs commands that succeeded, and later ones depend on their effects.
@@ -128,7 +126,7 @@ impl Aof {
             _ if depends_on_server(&words) => {
                 Err(anyhow!("only the server that ran it can repeat its result"))
             }
-            _ => rewrite(&words).iter().try_for_each(|command| self.execute(command)),
+            _ => rewrite(&words, ClusterVersion::NEWEST).iter().try_for_each(|command| self.execute(command)),
         };
         applied.map_err(|error| {
             anyhow!(

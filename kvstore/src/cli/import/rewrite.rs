@@ -3,6 +3,8 @@
 //! Such a command has already succeeded, so its conditions can be dropped. A command that writes each of its
 //! keys independently is split, because the keys may belong to different groups.
 
+use kvstore_engine::ClusterVersion;
+
 use crate::resp::{is, number};
 
 /// A command name followed by its arguments.
@@ -10,13 +12,12 @@ type Words<'a> = Vec<&'a [u8]>;
 
 /// The commands that have the same effect on the data as `command`. Those that need no change, including
 /// unknown and malformed ones, are returned as they are.
-pub(super) fn rewrite<'a>(command: &[&'a [u8]]) -> Vec<Words<'a>> {
+pub(super) fn rewrite<'a>(command: &[&'a [u8]], target: ClusterVersion) -> Vec<Words<'a>> {
     let Some((name, args)) = command.split_first() else { return Vec::new() };
     let one = match (&name.to_ascii_uppercase()[..], args) {
-        // These change no key. The last two concern only the deduplication of `XADD IDMP`.
-        (b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"XCFGSET" | b"XIDMPRECORD", _) => {
-            return Vec::new();
-        }
+        // These change no key.
+        (b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT", _) => return Vec::new(),
+        (b"XCFGSET" | b"XIDMPRECORD", _) if target < ClusterVersion::V7 => return Vec::new(),
         (b"DEL" | b"UNLINK", [_, ..]) => return args.iter().map(|key| vec![*name, *key]).collect(),
         (b"MSET" | b"MSETNX", [_, ..]) => return set_each(args, &[]),
         (b"MSETEX", [count, rest @ ..]) => {
@@ -29,6 +30,7 @@ pub(super) fn rewrite<'a>(command: &[&'a [u8]]) -> Vec<Words<'a>> {
         (b"SET", _) => without(command, 3, SET_OPTIONS),
         (b"HSETEX", _) => without(command, 2, HSETEX_OPTIONS),
         (b"XADD", [_, rest @ ..]) if is_duplicate(rest) => return Vec::new(),
+        (b"XADD", _) if target >= ClusterVersion::V7 => without(command, 2, XADD_OPTIONS),
         (b"XADD" | b"XTRIM", _) => without(command, 2, TRIM_OPTIONS),
         _ => command.to_vec(),
     };
@@ -73,6 +75,20 @@ const HSETEX_OPTIONS: Options =
 const TRIM_OPTIONS: Options = Options {
     kept: &[("MAXLEN", 1), ("MINID", 1), ("NOMKSTREAM", 0), ("DELREF", 0), ("ACKED", 0)],
     dropped: &[("LIMIT", 1), ("KEEPREF", 0), ("IDMP", 2), ("IDMPAUTO", 1)],
+};
+
+/// From cluster version 7 on, an import may combine an idempotent ID with an explicit entry ID.
+const XADD_OPTIONS: Options = Options {
+    kept: &[
+        ("MAXLEN", 1),
+        ("MINID", 1),
+        ("NOMKSTREAM", 0),
+        ("DELREF", 0),
+        ("ACKED", 0),
+        ("IDMP", 2),
+        ("IDMPAUTO", 1),
+    ],
+    dropped: &[("LIMIT", 1), ("KEEPREF", 0)],
 };
 
 /// Whether the arguments after the key of an `XADD` are those of a repeated message. Redis replicates it with `*` in
@@ -145,7 +161,8 @@ mod tests {
             ("JSON.SET k $ 1", "JSON.SET k $ 1"),
         ] {
             let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
-            let commands: Vec<_> = rewrite(&words).iter().map(|words| words.join(&b' ')).collect();
+            let commands: Vec<_> =
+                rewrite(&words, ClusterVersion::V6).iter().map(|words| words.join(&b' ')).collect();
             assert_eq!(String::from_utf8(commands.join(&b"; "[..])).unwrap(), expected);
         }
     }

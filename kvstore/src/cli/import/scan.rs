@@ -117,10 +117,10 @@ fn dump(
         match (server.reply()?, server.reply()?) {
             // Deleted or expired since `SCAN` returned it.
             (Value::Null, _) | (_, Value::Integer(-2)) => {}
-            (Value::Bulk(payload), Value::Integer(expiry)) => match rdb::read_dump(&payload) {
-                Ok(value) => {
+            (Value::Bulk(payload), Value::Integer(expiry)) => match rdb::read_whole_dump(&payload) {
+                Ok((value, extras)) => {
                     let deadline = u64::try_from(expiry).ok().map(|millis| base + millis);
-                    sink.add(Key { database, name: key.to_vec(), deadline, value })?;
+                    sink.add(Key { database, name: key.to_vec(), deadline, value }, &extras)?;
                 }
                 Err(rdb::RdbError::Newer { what, .. }) => sink.report.skip(what, key),
                 Err(_) => sink.report.skip("key with a corrupt DUMP payload", key),

@@ -12,14 +12,14 @@ use kvstore_engine::{DATABASES, hash_slot};
 use super::report::Report;
 use crate::{
     backup::export::Entry,
-    rdb::{Key, Snapshot, Value},
+    rdb::{Key, Snapshot, Value, extras::Extras},
 };
 
 /// Takes the keys that belong in the target, and counts them in the report. Blocks while the
 /// target is behind.
 pub(super) trait Consumer: Send {
     /// A key that was decoded from the RDB format.
-    fn key(&mut self, key: Key, report: &mut Report) -> Result<()>;
+    fn key(&mut self, key: Key, extras: &Extras, report: &mut Report) -> Result<()>;
     /// A key whose value is a string or the commands that build a whole collection.
     fn entry(&mut self, entry: &Entry, report: &mut Report) -> Result<()>;
     fn library(&mut self, source: &[u8]) -> Result<()>;
@@ -53,7 +53,7 @@ impl Sink {
     }
 
     /// Adds a key that was decoded from the RDB format.
-    pub(super) fn add(&mut self, key: Key) -> Result<()> {
+    pub(super) fn add(&mut self, key: Key, extras: &Extras) -> Result<()> {
         if let Value::Other(what) = key.value {
             self.report.skip(what, &key.name);
             return Ok(());
@@ -61,7 +61,7 @@ impl Sink {
         if !self.admits(key.database, &key.name, key.deadline) {
             return Ok(());
         }
-        self.consumer.key(key, &mut self.report).inspect_err(|_| self.is_closed = true)
+        self.consumer.key(key, extras, &mut self.report).inspect_err(|_| self.is_closed = true)
     }
 
     /// Adds a key whose value is a string or the commands that build a whole collection.
@@ -117,10 +117,10 @@ pub(super) fn read_snapshot(snapshot: &mut Snapshot<impl Read>, sink: &mut Sink)
 pub(super) fn read_keys(
     snapshot: &mut Snapshot<impl Read>,
     sink: &mut Sink,
-    mut add: impl FnMut(&mut Sink, Key) -> Result<()>,
+    mut add: impl FnMut(&mut Sink, Key, &Extras) -> Result<()>,
 ) -> Result<Vec<Vec<u8>>> {
-    while let Some(key) = snapshot.key()? {
-        add(sink, key)?;
+    while let Some((key, extras)) = snapshot.whole_key()? {
+        add(sink, key, &extras)?;
     }
     let libraries = snapshot.take_libraries();
     while let Some(what) = snapshot.take_skipped() {

@@ -30,7 +30,7 @@ use crate::{
     },
     cli::lines::print_line,
     rdb,
-    rdb::{Key, Value},
+    rdb::{Key, Value, extras::Extras},
     resp,
 };
 
@@ -244,7 +244,12 @@ impl Collector {
 }
 
 impl Consumer for Collector {
-    fn key(&mut self, Key { database, name, deadline, value }: Key, report: &mut Report) -> Result<()> {
+    fn key(
+        &mut self,
+        Key { database, name, deadline, value }: Key,
+        _: &Extras,
+        report: &mut Report,
+    ) -> Result<()> {
         let is_closed = |batch: &Batch| batch.database != database || batch.keys.len() >= MAX_BATCH_KEYS;
         if self.key_bytes >= MAX_BATCH_KEY_BYTES || self.batch.as_ref().is_some_and(is_closed) {
             self.flush()?;
@@ -270,7 +275,11 @@ impl Consumer for Collector {
                 built.value
             }
         };
-        self.key(Key { database: *database, name: key.clone(), deadline: *deadline, value }, report)
+        self.key(
+            Key { database: *database, name: key.clone(), deadline: *deadline, value },
+            &Extras::default(),
+            report,
+        )
     }
 
     fn library(&mut self, source: &[u8]) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Turns the keys of a source into batches of commands for the target.
 
-use std::{collections::BTreeSet, mem};
+use std::mem;
 
 use anyhow::Result;
 use bytes::BytesMut;
@@ -15,6 +15,7 @@ use crate::{
     backup::export::{self, Contents, Entry},
     rdb::{
         Key, Value,
+        extras::Extras,
         part::{self, Part},
     },
     resp::{Limits, Parser},
@@ -48,14 +49,18 @@ impl<F: FnMut(Batch) -> Result<()> + Send> Writer<F> {
 }
 
 impl<F: FnMut(Batch) -> Result<()> + Send> Consumer for Writer<F> {
-    fn key(&mut self, Key { database, name, deadline, value }: Key, report: &mut Report) -> Result<()> {
+    fn key(
+        &mut self,
+        Key { database, name, deadline, value }: Key,
+        extras: &Extras,
+        report: &mut Report,
+    ) -> Result<()> {
         let value = match value {
             Value::String(value) => Contents::String(value),
             Value::Parts(parts) => {
-                skip_dangling_pending(&name, &parts, report);
                 let mut commands = BytesMut::new();
                 let parts = parts.into_iter().flat_map(Part::split);
-                let count = parts.map(|part| part::encode([&part], &name, &mut commands)).sum();
+                let count = part::encode_commands(extras.commands(&name, parts).flatten(), &mut commands);
                 Contents::Made { commands, count, is_more: false }
             }
             // The sink has reported it.
@@ -111,22 +116,5 @@ impl<F: FnMut(Batch) -> Result<()> + Send> Consumer for Writer<F> {
         // Each change of group in a pipeline costs a commit. The sort is stable, for the parts of one key.
         self.batch.keys.sort_by_key(|key| key.slot);
         (self.output)(mem::take(&mut self.batch))
-    }
-}
-
-/// Reports a stream's pending entries whose messages were deleted: `XCLAIM` cannot recreate them.
-pub(super) fn skip_dangling_pending(key: &[u8], parts: &[Part], report: &mut Report) {
-    let pending = parts.iter().filter_map(|part| match part {
-        Part::Pending { id, .. } => Some(id),
-        _ => None,
-    });
-    let mut dangling: BTreeSet<_> = pending.collect();
-    for part in parts {
-        if let Part::Entry(id, _) = part {
-            dangling.remove(id);
-        }
-    }
-    if !dangling.is_empty() {
-        report.skip("stream's pending entries for messages that were deleted or trimmed", key);
     }
 }

@@ -24,7 +24,7 @@ use super::{
 };
 
 /// A running `kvstore import --follow`. Dropping it kills the process.
-struct Import {
+pub(super) struct Import {
     process: Child,
     log: PathBuf,
 }
@@ -43,7 +43,7 @@ impl Import {
         Self { process: command.spawn().expect("the import starts"), log }
     }
 
-    fn in_sync(cluster: &Cluster, url: &str) -> Self {
+    pub(super) fn in_sync(cluster: &Cluster, url: &str) -> Self {
         let import = Self::start(cluster, url);
         import.wait_for("in sync");
         import
@@ -58,12 +58,12 @@ impl Import {
         eventually(text, || Some(self.log()).filter(|log| !log.contains(text)).map_or(Ok(()), Err));
     }
 
-    fn signal(&self, name: &str) {
+    pub(super) fn signal(&self, name: &str) {
         signal(self.process.id(), name);
     }
 
     #[track_caller]
-    fn assert_exit(mut self, code: i32, message: &str) {
+    pub(super) fn assert_exit(mut self, code: i32, message: &str) {
         self.wait_for(message);
         let (status, log) = (wait_for_end(&mut self.process), self.log());
         assert!(status.code() == Some(code), "{status}: {log}");

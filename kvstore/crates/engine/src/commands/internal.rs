@@ -7,7 +7,7 @@ use paxos::placement::Map;
 use super::prelude::*;
 use crate::spec::{ClusterVersion, MAX_EXPIRED_PER_TICK, Shards};
 use crate::store::{NodeAddresses, Tables, Totals};
-use crate::types::HashMut;
+use crate::types::{HashMut, StreamMut, producers::ProducersMut};
 
 operations! {
     group = "";
@@ -102,7 +102,10 @@ fn tick(ctx: &mut Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome
     let databases: Vec<u8> = ctx.store().databases().map(|(number, _)| number).collect();
     for database in databases {
         ctx.in_database(database, |ctx| {
-            let remove_fields = |tables: &mut Tables, limit| HashMut { tables, clock }.remove_expired(limit);
+            let remove_fields = |kind, tables: &mut Tables, limit| match kind {
+                Kind::Stream => ProducersMut(&mut StreamMut(tables)).expire(clock, limit),
+                _ => HashMut { tables, clock }.remove_expired(limit),
+            };
             let expired = ctx.keyspace_mut().remove_expired(MAX_EXPIRED_PER_TICK - removed, remove_fields);
             removed += expired.count;
             expired.keys.iter().for_each(|key| ctx.notify_expired(key));

@@ -3,17 +3,17 @@
 use std::{io, iter};
 
 use bytes::BytesMut;
-use kvstore_rdb::{Key, Value};
+use kvstore_rdb::{Key, Value, extras::Extras};
 
 use crate::commands::generic::rebuild;
 use crate::dispatch::{Dispatcher, named};
 use crate::exec::{Context, Dispatch};
 use crate::spec::{CommandError, Header, Outcome, Reply, Shards, codec};
 use crate::store::{
-    Kind, Store,
+    Kind, Record, Store,
     tier::{ValueCache, catch_disk_errors},
 };
-use crate::types::parts;
+use crate::types::{extras, parts};
 
 /// Executes commands as Redis does while it loads an append-only file. Nothing expires, because the file has
 /// a `DEL` wherever a key expired, and a later command may extend a TTL that would have run out by now.
@@ -42,12 +42,17 @@ impl Replay {
 
     /// Stores a key of a snapshot.
     pub fn load(&mut self, database: u8, key: &Key) -> Result<(), CommandError> {
+        self.load_whole(database, key.clone(), &Extras::default())
+    }
+
+    #[doc(hidden)]
+    pub fn load_whole(&mut self, database: u8, key: Key, extras: &Extras) -> Result<(), CommandError> {
         let mut ctx = next_context(&mut self.store, database, self.now);
         reporting_disk_errors(|| {
-            match &key.value {
-                Value::String(value) => ctx.set_with_expiry(&key.name, value, key.deadline),
+            match key.value {
+                Value::String(value) => ctx.set_with_expiry(&key.name, &value, key.deadline),
                 Value::Parts(parts) => {
-                    rebuild(&Dispatcher, &mut ctx, &key.name, parts)?;
+                    rebuild(&Dispatcher, &mut ctx, &key.name, parts, extras)?;
                     ctx.set_expiry(&key.name, key.deadline);
                 }
                 Value::Other(what) => {
@@ -88,21 +93,32 @@ impl Replay {
 
     /// All keys, including those whose expiry time has passed.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
-        self.store.records().map(|(database, record)| Key {
-            database: database.into(),
-            name: record.key().to_vec(),
-            deadline: record.expires_at(),
-            value: match record.kind() {
-                Kind::String => Value::String(record.read_string(0..record.string_len()).into_owned()),
-                _ => Value::Parts(parts(record).collect()),
-            },
-        })
+        self.store.records().map(|(database, record)| key_of(database, record))
     }
 
     /// Like [`keys`](Self::keys), with an error for a value on disk that cannot be read.
     pub fn try_keys(&self) -> impl Iterator<Item = io::Result<Key>> {
         let mut keys = self.keys();
         iter::from_fn(move || catch_disk_errors(|| keys.next()).transpose())
+    }
+
+    #[doc(hidden)]
+    pub fn whole_keys(&self) -> impl Iterator<Item = io::Result<(Key, Extras)>> {
+        self.store
+            .records()
+            .map(|(database, record)| catch_disk_errors(|| (key_of(database, record), extras(record))))
+    }
+}
+
+fn key_of(database: u8, record: &Record) -> Key {
+    Key {
+        database: database.into(),
+        name: record.key().to_vec(),
+        deadline: record.expires_at(),
+        value: match record.kind() {
+            Kind::String => Value::String(record.read_string(0..record.string_len()).into_owned()),
+            _ => Value::Parts(parts(record).collect()),
+        },
     }
 }
 

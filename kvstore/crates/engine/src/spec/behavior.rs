@@ -83,6 +83,12 @@ pub(crate) struct Behavior {
     pub(crate) has_short_cursors: bool,
     /// Scripts can call `INFO`.
     pub(crate) scripts_call_info: bool,
+    /// `XREADGROUP CLAIM` returns released entries in the order of their release, instead of by ID.
+    pub(crate) orders_releases: bool,
+    /// `DUMP`, `RESTORE` and a running import keep a stream's [`Extras`](kvstore_rdb::extras::Extras).
+    pub(crate) copies_whole_streams: bool,
+    /// `TICK` removes expired idempotent IDs.
+    pub(crate) expires_idempotent_ids: bool,
 }
 
 const V1: Behavior = Behavior {
@@ -129,6 +135,9 @@ const V1: Behavior = Behavior {
     caps_delivery_counts: false,
     has_short_cursors: false,
     scripts_call_info: false,
+    orders_releases: false,
+    copies_whole_streams: false,
+    expires_idempotent_ids: false,
 };
 
 const V2: Behavior = Behavior { has_ttl_options: true, has_only_strings: false, ..V1 };
@@ -199,7 +208,8 @@ const V6: Behavior = Behavior {
     ..V5
 };
 
-const V7: Behavior = V6;
+const V7: Behavior =
+    Behavior { orders_releases: true, copies_whole_streams: true, expires_idempotent_ids: true, ..V6 };
 
 impl Behavior {
     #[inline]

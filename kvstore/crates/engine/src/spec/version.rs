@@ -29,8 +29,9 @@ impl ClusterVersion {
     pub const V5: Self = Self(5);
     /// Adds the commands and options of Redis 8.8 and Valkey 9.1, and scan cursors that fit 31 bits.
     pub const V6: Self = Self(6);
-    /// Absolute expiry times are converted while the group's clock is ahead of the date.
-    pub(crate) const V7: Self = Self(7);
+    /// Absolute expiry times are converted while the group's clock is ahead of the date. Streams keep the order of
+    /// `XNACK`, are copied whole, and free expired idempotent IDs.
+    pub const V7: Self = Self(7);
     /// The newest version that this release knows.
     pub const NEWEST: Self = Self::V7;
 

@@ -46,7 +46,7 @@ pub(crate) use self::{
     kind::Kind,
     memory::{Evictable, MemoryLimit},
     prefetch::PREFETCH_BATCH,
-    record::{FIELD_EXPIRY_TABLE, POSITION_BITS, Record},
+    record::{FIELD_EXPIRY_TABLE, MESSAGE_EXPIRY_PREFIX, MESSAGE_EXPIRY_TABLE, POSITION_BITS, Record},
     settings::Settings,
     state::{NodeAddresses, Store, Totals},
     string::{StringBuf, StringRef},

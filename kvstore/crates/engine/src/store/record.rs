@@ -20,6 +20,11 @@ use super::{
 /// The table of a hash that indexes its fields by expiry time. Its keys start with that time, big-endian.
 pub(crate) const FIELD_EXPIRY_TABLE: usize = 1;
 
+/// The table of a stream whose first key may be [`MESSAGE_EXPIRY_PREFIX`] and the time, big-endian, at which idempotent
+/// IDs are to be removed.
+pub(crate) const MESSAGE_EXPIRY_TABLE: usize = 2;
+pub(crate) const MESSAGE_EXPIRY_PREFIX: [u8; 8] = [0; 8];
+
 /// The number of key hash bits in a scan position. With the hash slot, a cursor has 53 bits, so clients that
 /// use doubles for all numbers can represent it exactly.
 pub(crate) const POSITION_BITS: u32 = 39;
@@ -307,22 +312,24 @@ impl Record {
         self.expires_at().is_some_and(|expires_at| expires_at <= clock)
     }
 
-    /// The earliest expiry time of the key or, for a hash, of any field.
+    /// The earliest expiry time of the key, a hash's fields or a stream's idempotent IDs.
     pub(super) fn next_expiry(&self) -> Option<u64> {
         self.expires_at().into_iter().chain(self.next_field_expiry()).min()
     }
 
     fn next_field_expiry(&self) -> Option<u64> {
-        if self.kind() != Kind::Hash {
-            return None;
-        }
+        let (table, prefix): (_, &[u8]) = match self.kind() {
+            Kind::Hash => (FIELD_EXPIRY_TABLE, &[]),
+            Kind::Stream => (MESSAGE_EXPIRY_TABLE, &MESSAGE_EXPIRY_PREFIX),
+            _ => return None,
+        };
         let pins = Pins::default();
         let first = match self.body() {
             Some(Body::Packed(packed)) => return Some(packed.field_expiry).filter(|time| *time > 0),
-            Some(Body::Tables(tables)) => tables.get(FIELD_EXPIRY_TABLE)?.first_key(&pins),
-            _ => self.tables(&pins).table(FIELD_EXPIRY_TABLE).at(0)?.key,
+            Some(Body::Tables(tables)) => tables.get(table)?.first_key(&pins),
+            _ => self.tables(&pins).table(table).at(0)?.key,
         };
-        first.first_chunk().copied().map(u64::from_be_bytes)
+        first.strip_prefix(prefix)?.first_chunk().copied().map(u64::from_be_bytes)
     }
 
     /// The key.
@@ -537,7 +544,7 @@ pub(super) struct Contribution {
     pub(super) expiring_keys: u64,
     /// The expiry time, or 0 if the key has no TTL.
     pub(super) expiry_time: u64,
-    /// The earliest expiry time of the key or any of its hash fields.
+    /// See [`Record::next_expiry`].
     pub(super) next_expiry: Option<u64>,
 }
 

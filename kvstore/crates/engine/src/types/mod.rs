@@ -27,7 +27,7 @@ pub(crate) use self::{
     lcs::{Match, Subsequence},
     list::{End, List, ListMut, Work},
     long_double::LongDouble,
-    parts::parts,
+    parts::{extras, parts},
     set::{Set, SetMut, fits_intset},
     stream::{
         Consumer, Delivery, Entry, Group, Id, Pending, ReadProgress, Stream, StreamMut, encode_fields,

@@ -2,7 +2,10 @@
 
 use std::iter;
 
-use kvstore_rdb::part::{self, Part, Parts, StreamId};
+use kvstore_rdb::{
+    extras::{self, Extras, Message, Released},
+    part::{self, Part, Parts, StreamId},
+};
 
 use super::{
     hash::Hash,
@@ -101,34 +104,47 @@ fn pending_parts(record: &Record, name: Vec<u8>, group: Group) -> impl Iterator<
     batches.flatten()
 }
 
-/// The commands that restore what [`parts`] cannot express: a stream's limits for idempotent producers, and the
-/// idempotent IDs of its entries.
+/// The state of a stream that [`parts`] cannot express.
 #[doc(hidden)]
-pub fn producer_commands(record: &Record) -> Vec<part::Words> {
+pub fn extras(record: &Record) -> Extras {
+    let mut extras = Extras::default();
     if record.kind() != Kind::Stream {
-        return Vec::new();
+        return extras;
     }
     let pins = Pins::bulk();
     let stream = Stream::of(record.tables(&pins));
-    let Some(settings) = Producers::of(stream).settings() else { return Vec::new() };
-    let [seconds, messages] = [settings.seconds, settings.messages].map(|it| it.to_string().into_bytes());
-    let limits = vec![
-        "XCFGSET".into(),
-        record.key().into(),
-        "IDMP-DURATION".into(),
-        seconds,
-        "IDMP-MAXSIZE".into(),
-        messages,
-    ];
-    let records =
-        Producers::of(stream).since(Id::MIN).filter(|(_, id)| stream.contains(*id)).map(|(message, id)| {
-            vec![
-                "XIDMPRECORD".into(),
-                record.key().into(),
-                message.producer,
-                message.name,
-                id.to_string().into(),
-            ]
-        });
-    iter::once(limits).chain(records).collect()
+    let mut refer_to = |id: Id| {
+        if !stream.contains(id) {
+            extras.dangling.insert(id.into());
+        }
+        StreamId::from(id)
+    };
+    for (name, group) in stream.groups() {
+        let mut ranked = Vec::new();
+        for pending in stream.pending(group.owner, Id::MIN, Id::MAX) {
+            let id = refer_to(pending.id());
+            if pending.delivery().is_released() {
+                ranked.push((pending.delivery().rank, id));
+            }
+        }
+        if !ranked.is_empty() {
+            ranked.sort_unstable();
+            extras.released.push(Released {
+                group: name.into(),
+                ids: ranked.into_iter().map(|(_, id)| id).collect(),
+                has_unnamed_consumer: stream.consumer(&group, b"").is_some(),
+            });
+        }
+    }
+    let settings = Producers::of(stream).settings().unwrap_or_default();
+    let messages = Producers::of(stream).since(Id::MIN);
+    let producers = extras::Producers {
+        seconds: settings.seconds,
+        max_messages: settings.messages,
+        messages: messages
+            .map(|(it, id)| Message { producer: it.producer, name: it.name, id: refer_to(id) })
+            .collect(),
+    };
+    extras.producers = Some(producers).filter(|it| *it != extras::Producers::UNUSED);
+    extras
 }

@@ -5,17 +5,21 @@
 //!
 //! | Prefix | Rest of the key | Value |
 //! |---|---|---|
+//! | [`MESSAGE_EXPIRY_PREFIX`] | a time soon after the oldest message expires | |
 //! | [`SETTINGS`] | | [`Settings`] |
 //! | [`BY_MESSAGE`] | producer, message | entry ID |
 //! | [`BY_PRODUCER`] | producer, entry ID, message | |
 //! | [`BY_TIME`] | entry ID, producer, message | |
 //!
-//! A message's age follows from its entry ID. Expired messages are ignored, and removed as new ones arrive.
+//! A message's age follows from its entry ID. Expired messages are ignored, and removed by `TICK` and by new ones.
 
 use std::ops::Range;
 
 use super::stream::{CONSUMERS, Id, Stream, StreamMut, decoded, encoded, insertion_point};
-use crate::store::Rows;
+use crate::{
+    spec::Behavior,
+    store::{MESSAGE_EXPIRY_PREFIX, Rows},
+};
 
 const SETTINGS: [u8; 8] = 1_u64.to_be_bytes();
 const BY_MESSAGE: [u8; 8] = 2_u64.to_be_bytes();
@@ -25,6 +29,8 @@ const END: [u8; 8] = 5_u64.to_be_bytes();
 
 /// How many expired messages each new one removes.
 const EXPIRED_PER_MESSAGE: usize = 4;
+/// A stream needs at most one `TICK` in this interval.
+const EXPIRY_INTERVAL_MILLIS: u64 = 1_000;
 
 /// The limits of `XCFGSET`, and the counters of `XINFO`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +141,7 @@ impl ProducersMut<'_, '_> {
         let rows = self.view().between(&BY_MESSAGE, &END);
         self.0.0[CONSUMERS].remove(rows);
         self.set(settings);
+        self.schedule_expiry();
     }
 
     pub(crate) fn count_duplicate(&mut self) {
@@ -142,11 +149,9 @@ impl ProducersMut<'_, '_> {
         self.set(Settings { duplicates: settings.duplicates + 1, ..settings });
     }
 
-    pub(crate) fn record(&mut self, message: &Message, id: Id, now: u64) {
-        let (settings, horizon) = (self.view().settings().unwrap_or_default(), self.view().horizon(now));
-        let oldest = self.view().since(Id::MIN).take(EXPIRED_PER_MESSAGE);
-        let expired: Vec<_> = oldest.take_while(|(_, id)| *id < horizon).collect();
-        expired.iter().for_each(|(expired, _)| self.remove(expired));
+    pub(crate) fn record(&mut self, message: &Message, id: Id, now: u64, behavior: &Behavior) {
+        let settings = self.view().settings().unwrap_or_default();
+        self.remove_expired(now, EXPIRED_PER_MESSAGE);
         self.remove(message);
         for (key, value) in message.keys(id).iter().zip([&id.key()[..], &[], &[]]) {
             self.0.0[CONSUMERS].set(key, value);
@@ -155,6 +160,43 @@ impl ProducersMut<'_, '_> {
             self.remove(&surplus);
         }
         self.set(Settings { added: settings.added + 1, ..settings });
+        if behavior.expires_idempotent_ids {
+            self.schedule_expiry();
+        }
+    }
+
+    /// Removes up to `max` expired messages for `TICK`, and returns their number.
+    pub(crate) fn expire(&mut self, now: u64, max: usize) -> usize {
+        let removed = self.remove_expired(now, max);
+        self.schedule_expiry();
+        removed
+    }
+
+    fn remove_expired(&mut self, now: u64, max: usize) -> usize {
+        let horizon = self.view().horizon(now);
+        let expired: Vec<_> =
+            self.view().since(Id::MIN).take(max).take_while(|(_, id)| *id < horizon).collect();
+        expired.iter().for_each(|(expired, _)| self.remove(expired));
+        expired.len()
+    }
+
+    fn schedule_expiry(&mut self) {
+        let view = self.view();
+        let wanted = view.since(Id::MIN).next().map(|(_, oldest)| {
+            let lifetime = view.settings().unwrap_or_default().seconds * 1_000;
+            let time = oldest.millis().saturating_add(lifetime + EXPIRY_INTERVAL_MILLIS);
+            [MESSAGE_EXPIRY_PREFIX, (time - time % EXPIRY_INTERVAL_MILLIS).to_be_bytes()].concat()
+        });
+        let stored = view.0.key_at(0).filter(|key| key.starts_with(&MESSAGE_EXPIRY_PREFIX)).map(Vec::from);
+        if stored == wanted {
+            return;
+        }
+        if let Some(key) = stored {
+            self.0.0[CONSUMERS].unset(&key);
+        }
+        if let Some(key) = wanted {
+            self.0.0[CONSUMERS].set(&key, &[]);
+        }
     }
 
     fn remove(&mut self, message: &Message) {

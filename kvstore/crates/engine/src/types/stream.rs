@@ -11,19 +11,20 @@
 //! | pending | group, entry ID | [`Delivery`] |
 //! | | consumer, entry ID | |
 //! | | the group's [time index](Group::has_time_index), delivery time, entry ID | |
+//! | | the same with time 0 and the highest ID, [rank](Delivery::rank), entry ID | |
 //!
 //! Pending entries often refer to groups and consumers, so both are identified by number; see [`Owner`].
 
 use std::{fmt, ops::Range, str};
 
 use crate::spec::{Behavior, Outcome, invalid, put_varint, take_varint};
-use crate::store::{Row, Rows, Tables, TablesRef};
+use crate::store::{MESSAGE_EXPIRY_TABLE, Row, Rows, Tables, TablesRef};
 
 const ENTRIES: usize = 0;
 
 const GROUPS: usize = 1;
 
-pub(super) const CONSUMERS: usize = 2;
+pub(super) const CONSUMERS: usize = MESSAGE_EXPIRY_TABLE;
 
 const PENDING: usize = 3;
 
@@ -161,6 +162,8 @@ pub(crate) struct Group {
     pub(crate) read: Option<u64>,
     /// Whether the pending entries are also ordered by delivery time. The first `XREADGROUP CLAIM` sets this.
     pub(crate) has_time_index: bool,
+    /// The highest [`Delivery::rank`] so far.
+    pub(crate) releases: u64,
 }
 
 /// A member of a consumer group.
@@ -181,6 +184,8 @@ pub(crate) struct Delivery {
     pub(crate) at: u64,
     /// The number of deliveries.
     pub(crate) count: u64,
+    /// The position among its group's releases. 0 if it has a consumer, or was released before cluster version 7.
+    pub(crate) rank: u64,
 }
 
 pub(super) fn encoded<const COUNT: usize>(numbers: [u64; COUNT]) -> Vec<u8> {
@@ -200,18 +205,26 @@ fn or_zero(number: Option<u64>) -> u64 {
 
 impl Group {
     fn decode(bytes: &[u8]) -> Self {
-        let [owner, millis, number, read, has_time_index] = decoded(bytes);
+        let [owner, millis, number, read, has_time_index, releases] = decoded(bytes);
         Self {
             owner: Owner(owner),
             last: Id::new(millis, number),
             read: read.checked_sub(1),
             has_time_index: has_time_index > 0,
+            releases,
         }
     }
 
     /// A key of the time index, which has the last number of the group. No consumer gets that one.
     fn time_key(&self, at: u64, id: Id) -> Vec<u8> {
         [&(self.owner.0 | u64::from(u32::MAX)).to_be_bytes()[..], &at.to_be_bytes(), &id.key()].concat()
+    }
+
+    fn time_key_of(&self, delivery: &Delivery, id: Id) -> Vec<u8> {
+        match delivery.rank {
+            0 => self.time_key(delivery.at, id),
+            rank => [&self.time_key(0, Id::MAX)[..], &rank.to_be_bytes(), &id.key()].concat(),
+        }
     }
 }
 
@@ -223,9 +236,13 @@ impl Consumer {
 }
 
 impl Delivery {
+    pub(crate) const fn to(consumer: &Consumer, at: u64, count: u64) -> Self {
+        Self { consumer: consumer.owner, at, count, rank: 0 }
+    }
+
     /// The state after `XNACK`: any consumer may claim the entry at once.
-    pub(crate) const fn released(count: u64) -> Self {
-        Self { consumer: Owner::NOBODY, at: 0, count }
+    pub(crate) const fn released(count: u64, rank: u64) -> Self {
+        Self { consumer: Owner::NOBODY, at: 0, count, rank }
     }
 
     pub(crate) fn is_released(&self) -> bool {
@@ -237,8 +254,8 @@ impl Delivery {
     }
 
     fn decode(bytes: &[u8]) -> Self {
-        let [consumer, at, count] = decoded(bytes);
-        Self { consumer: Owner(consumer), at, count }
+        let [consumer, at, count, rank] = decoded(bytes);
+        Self { consumer: Owner(consumer), at, count, rank }
     }
 }
 
@@ -541,21 +558,25 @@ impl StreamMut<'_> {
         let mut metadata = self.view().metadata();
         let owner = Owner(metadata.number()? << Owner::GROUP_BITS);
         self.set_metadata(&metadata);
-        self.set_group(name, &Group { owner, last, read, has_time_index: false });
+        self.set_group(name, &Group { owner, last, read, ..Group::default() });
         Ok(())
     }
 
     pub(crate) fn set_group(&mut self, name: &[u8], group: &Group) {
         let [millis, number] = group.last.numbers();
         let mut row = encoded([group.owner.0, millis, number, or_zero(group.read)]);
-        row.extend(group.has_time_index.then_some(1));
+        // The rows of earlier cluster versions must stay the same.
+        match group.releases {
+            0 => row.extend(group.has_time_index.then_some(1)),
+            releases => row.extend(encoded([group.has_time_index.into(), releases])),
+        }
         self.0[GROUPS].set(&group_key(name), &row);
     }
 
     pub(crate) fn build_time_index(&mut self, name: &[u8], group: &Group) {
         let pending: Vec<_> = self.view().pending(group.owner, Id::MIN, Id::MAX).collect();
         for Pending(id, delivery) in pending {
-            self.0[PENDING].set(&group.time_key(delivery.at, id), &[]);
+            self.0[PENDING].set(&group.time_key_of(&delivery, id), &[]);
         }
         self.set_group(name, &Group { has_time_index: true, ..*group });
     }
@@ -564,7 +585,7 @@ impl StreamMut<'_> {
         if group.has_time_index
             && let Some(delivery) = self.view().delivery(group, id)
         {
-            self.0[PENDING].unset(&group.time_key(delivery.at, id));
+            self.0[PENDING].unset(&group.time_key_of(&delivery, id));
         }
     }
 
@@ -609,7 +630,7 @@ impl StreamMut<'_> {
     pub(crate) fn deliver(&mut self, group: &Group, id: Id, delivery: &Delivery) {
         if group.has_time_index {
             self.remove_from_time_index(group, id);
-            self.0[PENDING].set(&group.time_key(delivery.at, id), &[]);
+            self.0[PENDING].set(&group.time_key_of(delivery, id), &[]);
         }
         let before = self.view().delivery(group, id).map(|before| before.consumer);
         if before != Some(delivery.consumer) {
@@ -620,8 +641,11 @@ impl StreamMut<'_> {
                 self.0[PENDING].set(&delivery.consumer.key(&id.key()), &[]);
             }
         }
-        let Delivery { consumer, at, count } = delivery;
-        self.0[PENDING].set(&group.owner.key(&id.key()), &encoded([consumer.0, *at, *count]));
+        let mut row = encoded([delivery.consumer.0, delivery.at, delivery.count]);
+        if delivery.rank > 0 {
+            put_varint(&mut row, delivery.rank);
+        }
+        self.0[PENDING].set(&group.owner.key(&id.key()), &row);
     }
 
     /// Removes an entry from the pending lists of its group and consumer.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, io::BufReader, mem};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::BytesMut;
-use kvstore_engine::DATABASES;
+use kvstore_engine::{ClusterVersion, DATABASES};
 use tokio::sync::mpsc;
 
 use super::{
@@ -48,6 +48,8 @@ pub(super) struct Decoder {
     pub(super) foreign_slots: BTreeSet<u16>,
     pub(super) steps: mpsc::Sender<(usize, Step)>,
     pub(super) events: Events,
+    /// The cluster version of the target when the import began.
+    pub(super) version: ClusterVersion,
 }
 
 impl Decoder {
@@ -99,7 +101,7 @@ impl Decoder {
                     if depends_on_server(&words) {
                         self.events.send(Event::Uncertain(UNSPECIFIED_RESULT))?;
                     }
-                    let commands = rewrite(&words);
+                    let commands = rewrite(&words, self.version);
                     commands.iter().try_for_each(|command| batcher.push(database, command))?;
                     let (progress, changes) = (&mut batcher.batch.progress, u64::from(!commands.is_empty()));
                     progress.changes += changes;

@@ -7,7 +7,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use paxos_server::cli::ClientOptions;
+use kvstore_engine::ClusterVersion;
+use paxos_server::{admin::Report, cli::ClientOptions};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 use super::{
@@ -112,18 +113,33 @@ async fn can_verify(client: &ClientOptions) -> Result<bool> {
     }
 }
 
+async fn cluster_version(client: &ClientOptions) -> Result<ClusterVersion> {
+    let status = match Target::new(client).ask(&[b"KV.STATUS"]).await {
+        Ok(status) => status,
+        Err(error) => {
+            eprint_line!(
+                "warning: new idempotent IDs of streams are not followed, because KV.STATUS failed: {error}"
+            );
+            return Ok(ClusterVersion::FIRST);
+        }
+    };
+    let report: Report = serde_json::from_str(&status.to_text()).context("malformed reply to KV.STATUS")?;
+    Ok(ClusterVersion(report.level))
+}
+
 /// Returns the final progress, and whether the source had items that were skipped.
 async fn follow(
     source: &Arc<Source>,
     options: &Options<'_>,
     applier: &mut Applier<'_>,
 ) -> Result<(Progress, bool)> {
+    let version = cluster_version(options.client).await?;
     let (step_sender, mut steps) = mpsc::channel(MAX_QUEUED_STEPS);
     let (sender, events) = mpsc::channel(MAX_QUEUED_EVENTS);
     let (mut supervisor, cache) = (Supervisor::new(source, events)?, Cache::default());
     for (index, shard) in source.shards.iter().enumerate() {
         let events = Events { shard: index, sender: sender.clone() };
-        shard.clone().start(options.spool_dir, source.timeout, step_sender.clone(), events)?;
+        shard.clone().start(options.spool_dir, source.timeout, version, step_sender.clone(), events)?;
     }
     eprint_line!(
         "following {}. To cut over, stop its writers, then press Ctrl-C or send SIGTERM to process {}",

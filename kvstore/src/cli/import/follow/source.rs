@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc, thread, time::Duration};
 
 use anyhow::{Result, anyhow, bail};
+use kvstore_engine::ClusterVersion;
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 use super::{
@@ -75,12 +76,13 @@ impl Shard {
         self,
         spool_dir: &Path,
         timeout: Duration,
+        version: ClusterVersion,
         steps: mpsc::Sender<(usize, Step)>,
         events: Events,
     ) -> Result<()> {
         let Self { url, foreign_slots } = self;
         let (mut writer, spool) = spool::create(spool_dir)?;
-        let decoder = Decoder { spool, foreign_slots, steps, events: events.clone() };
+        let decoder = Decoder { spool, foreign_slots, steps, events: events.clone(), version };
         let (monitor, monitor_events) = (Monitor::new(&url, timeout), events.clone());
         thread::spawn(move || monitor_events.finish(monitor.run(&monitor_events)));
         thread::spawn(move || {

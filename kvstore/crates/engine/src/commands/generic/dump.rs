@@ -5,16 +5,17 @@
 use bytes::BufMut;
 use kvstore_rdb::{
     RdbError, Snapshot, Value,
+    extras::Extras,
     packed::crc64,
     part::Part,
-    write::{string_value, value},
+    write::{string_value, whole_value},
 };
 
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, writes_nested};
 use crate::spec::MAX_VALUE_BYTES;
 use crate::store::{Previous, Usage};
-use crate::types::parts;
+use crate::types::{extras, parts};
 
 operations! {
     group = "generic";
@@ -53,7 +54,10 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
             ctx.try_charge(cost::ALLOCATED_BYTES, bytes)
                 .map(|()| part.expiring_earlier(ctx.store().clock_lead))
         });
-        value(parts.collect::<Result<_, _>>()?, ctx.behavior().dump_dialect)
+        let parts = parts.collect::<Result<_, _>>()?;
+        let extras = if ctx.behavior().copies_whole_streams { extras(record) } else { Extras::default() };
+        ctx.charge(cost::STREAM_PENDING_READ, extras.messages().count());
+        whole_value(parts, &extras, ctx.behavior().dump_dialect)
     };
     payload.put_u16_le(version);
     let checksum = crc64(0, &payload);
@@ -89,7 +93,7 @@ fn restore(
         return Err(CommandError::KeyExists);
     }
     let ttl = bounded_integer(Some(ttl), i64::MAX, "Invalid TTL value, must be >= 0")?;
-    let value = decode_payload(ctx, payload)?;
+    let (value, extras) = decode_payload(ctx, payload)?;
     let expires_at = match ttl {
         0 => None,
         unix_millis if is_absolute => Some(unix_millis.saturating_add(ctx.store().clock_lead)),
@@ -106,7 +110,7 @@ fn restore(
             ctx.set_with_expiry(key, &string, expires_at);
         }
         Value::Parts(parts) => {
-            rebuild(dispatch, ctx, key, &parts)?;
+            rebuild(dispatch, ctx, key, parts, &extras)?;
             ctx.set_expiry(key, expires_at);
         }
         Value::Other(_) => return reply_ok(reply),
@@ -128,7 +132,7 @@ fn bounded_integer(operand: Option<&[u8]>, max: i64, message: &'static str) -> O
 }
 
 /// Decodes a payload. Its format version only distinguishes Valkey's value types from those of Redis.
-fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
+fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<(Value, Extras)> {
     let corrupt = || invalid("DUMP payload version or checksum are wrong");
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(corrupt)?;
     if crc64(0, checked) != u64::from_le_bytes(*checksum) {
@@ -151,11 +155,15 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
     } else if *kind > LAST_TYPE_OF_VERSION_2 {
         return Err(bad());
     }
-    let value = reader.value(*kind);
+    let value = if behavior.copies_whole_streams {
+        reader.whole_value(*kind)
+    } else {
+        reader.value(*kind).map(|value| (value, Extras::default()))
+    };
     let unpacked = max_unpacked.saturating_sub(reader.memory_budget());
     ctx.charge(cost::MEMBER_BYTES, unpacked);
     ctx.charge(cost::ALLOCATED_BYTES, unpacked);
-    let value = value.map_err(|error| match error {
+    let (value, extras) = value.map_err(|error| match error {
         RdbError::TooLarge => {
             invalid("the value is too large for one command; 'kvstore import' takes larger ones")
         }
@@ -174,19 +182,29 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
             };
             Err(invalid(format!("the payload holds a {what}, which cannot be restored")))
         }
-        value if rest.is_empty() => Ok(value),
+        value if rest.is_empty() => Ok((value, extras)),
         _ => Err(bad()),
     }
 }
 
 /// Replaces the value at `key` with the collection that `parts` describe, or changes nothing if that fails.
 /// Emits no events.
-pub(crate) fn rebuild(dispatch: &dyn Dispatch, ctx: &mut Context<'_>, key: &[u8], parts: &[Part]) -> Outcome {
-    ctx.try_charge(cost::MEMBER_BYTES, parts.iter().map(|part| part.bytes(key)).sum())?;
+pub(crate) fn rebuild(
+    dispatch: &dyn Dispatch,
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    parts: Vec<Part>,
+    extras: &Extras,
+) -> Outcome {
+    let repeated_keys = key.len() * extras.messages().count();
+    ctx.try_charge(
+        cost::MEMBER_BYTES,
+        repeated_keys + parts.iter().map(|part| part.bytes(key)).sum::<usize>(),
+    )?;
     ctx.without_events(|ctx| {
         ctx.atomically(|ctx| {
             ctx.remove(key);
-            let mut commands = parts.iter().flat_map(|part| part.commands(key));
+            let mut commands = extras.commands(key, parts).flatten();
             commands.try_for_each(|args| {
                 dispatch.call(ctx, &mut args.iter().map(Vec::as_slice), &mut BytesMut::new())
             })
@@ -202,7 +220,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn decode_payload(payload: &[u8]) -> Result<Value, CommandError> {
-        super::decode_payload(&context(&mut new_store()), payload)
+        super::decode_payload(&context(&mut new_store()), payload).map(|(value, _)| value)
     }
 
     #[test]

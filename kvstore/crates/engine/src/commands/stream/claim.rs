@@ -88,7 +88,7 @@ impl Claim {
             None => return None,
         };
         let count = self.count.unwrap_or(if self.just_ids { count } else { next_count(count, behavior) });
-        Some(Delivery { consumer: consumer.owner, at: self.at, count })
+        Some(Delivery::to(consumer, self.at, count))
     }
 }
 
@@ -204,7 +204,7 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
         writer.set_consumer(&group, name, &consumer);
         for (id, count, _) in claimed {
             let count = if just_ids { count } else { next_count(count, behavior) };
-            writer.deliver(&group, id, &Delivery { consumer: consumer.owner, at: now, count });
+            writer.deliver(&group, id, &Delivery::to(&consumer, now, count));
         }
         deleted.iter().for_each(|id| writer.acknowledge(&group, *id));
         Ok::<_, CommandError>(is_new)
@@ -224,7 +224,9 @@ enum Recount {
 
 fn xnack(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (stream, group) = find_group(ctx, key, operands.required()?, "")?;
+    let name = operands.required()?;
+    let (stream, mut group) = find_group(ctx, key, name, "")?;
+    let is_ordered = ctx.behavior().orders_releases;
     let modes = [
         ("SILENT", Recount::Subtract(1)),
         ("FAIL", Recount::Subtract(0)),
@@ -267,7 +269,11 @@ fn xnack(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
                 }
                 Recount::Set(count) => count,
             };
-            writer.deliver(&group, *id, &Delivery::released(count));
+            group.releases += u64::from(is_ordered);
+            writer.deliver(&group, *id, &Delivery::released(count, group.releases));
+        }
+        if is_ordered && !ids.is_empty() {
+            writer.set_group(name, &group);
         }
     })?;
     reply_count(reply, ids.len() as u64)

@@ -1,7 +1,7 @@
 //! Commands that add, remove and read entries.
 
 use super::{
-    idempotence::Idempotence,
+    idempotence::{Idempotence, is_replicated},
     shared::{
         ReadRequest, References, charge_entries, exact_id, existing_ids, first_id, invalid_id, last_id,
         write_entry, write_id,
@@ -136,7 +136,7 @@ impl<'a> Options<'a> {
                 found.idempotence = Some(Idempotence::parse(option, operands)?);
             } else if adds {
                 id = Some(NewId::parse(option)?);
-                if found.idempotence.is_some() && option != b"*" {
+                if found.idempotence.is_some() && option != b"*" && !is_replicated(ctx) {
                     return Err(invalid(
                         "syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
                     ));
@@ -260,7 +260,8 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     }
     let message = options.idempotence.map(|it| it.message(ctx, operands.clone())).transpose()?;
     let now = ctx.now();
-    if let Some(message) = &message
+    let behavior = ctx.behavior();
+    if let (Some(message), NewId::Next) = (&message, new)
         && let Some(producers) = stream.map(Producers::of)
         && let Some(original) = producers.entry_of(message).filter(|id| *id >= producers.horizon(now))
     {
@@ -275,14 +276,14 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         invalid("The ID specified in XADD is equal or smaller than the target stream top item")
     })?;
     let entry = encode_fields(operands);
-    if ctx.behavior().limits_stream_entries && entry.len() > MAX_ENTRY_BYTES {
+    if behavior.limits_stream_entries && entry.len() > MAX_ENTRY_BYTES {
         return Err(invalid(format!("an entry of a stream has at most {MAX_ENTRY_BYTES} bytes")));
     }
     let selected = options.select(ctx, stream.unwrap_or_default(), Some(id))?;
     let removed = ctx.update_stream(key, |writer| {
         writer.add_entry(id, &entry);
         if let Some(message) = &message {
-            ProducersMut(writer).record(message, id, now);
+            ProducersMut(writer).record(message, id, now, behavior);
         }
         options.trim(writer, selected)
     })?;

@@ -431,7 +431,7 @@ fn deliver_entries(
     }
     writer.set_consumer(&group, name, &consumer);
     for (id, count) in deliveries {
-        writer.deliver(&group, id, &Delivery { consumer: consumer.owner, at: now, count });
+        writer.deliver(&group, id, &Delivery::to(&consumer, now, count));
     }
     Ok((is_new, true))
 }

@@ -63,6 +63,11 @@ impl<'a> Idempotence<'a> {
     }
 }
 
+/// Whether the commands come from the source of an import, which has already rejected the duplicates.
+pub(super) fn is_replicated(ctx: &Context<'_>) -> bool {
+    ctx.behavior().copies_whole_streams && ctx.store().import().is_some()
+}
+
 /// The order of the fields does not matter.
 fn content_hash(mut fields: Operands<'_>) -> [u8; 16] {
     let pairs = std::iter::from_fn(|| Some([fields.next()?, fields.next()?]));
@@ -106,13 +111,15 @@ fn xidmprecord(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
         return Err(invalid(format!("{what} ID must be non-empty")));
     }
     let stream = ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?;
-    if !stream.contains(id) {
+    if !stream.contains(id) && !is_replicated(ctx) {
         return Err(invalid("No such message in stream"));
     }
     let (message, producers) =
         (Idempotence { producer, name: Some(name) }.message(ctx, operands)?, Producers::of(stream));
-    match producers.entry_of(&message).filter(|known| *known >= producers.horizon(now)) {
-        None => ctx.update_stream(key, |writer| ProducersMut(writer).record(&message, id, now))?,
+    let behavior = ctx.behavior();
+    match producers.entry_of(&message).filter(|known| *known >= producers.horizon(now) && !is_replicated(ctx))
+    {
+        None => ctx.update_stream(key, |writer| ProducersMut(writer).record(&message, id, now, behavior))?,
         Some(known) if known == id => {}
         Some(_) => return Err(invalid("IID already exists for this producer with a different stream ID")),
     }

@@ -218,7 +218,7 @@ fn a_stream_is_rebuilt_from_its_parts() {
     for key in ["s", "empty"] {
         let record = store.space.get(key.as_bytes()).unwrap().clone();
         let parts: Vec<_> = parts(&record).collect();
-        rebuild(&Dispatcher, &mut context(&mut store), b"copy", &parts).unwrap();
+        rebuild(&Dispatcher, &mut context(&mut store), b"copy", parts, &crate::extras(&record)).unwrap();
         // Parts do not include a consumer's active time.
         let describe = |store: &mut Store, key: &str| {
             let describe = run(store, &format!("XINFO STREAM {key} FULL COUNT 0"));

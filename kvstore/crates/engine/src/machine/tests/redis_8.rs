@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    ClusterVersion, op, producer_commands,
+    ClusterVersion, extras, op, parts,
     testing::{Replica, encoded},
 };
 
@@ -57,10 +57,94 @@ fn a_message_is_added_once_until_it_expires_or_its_producer_has_too_many() {
     replica.check(&[("XADD x IDMP q one * a 1", "$9 5000000-2")]);
     replica.now += 1;
     replica.check(&[("XADD x IDMP q one * a 1", "$9 5010001-0")]);
-    let commands = producer_commands(replica.machine.store().get(0, b"x").unwrap());
-    let commands: Vec<_> =
-        commands.iter().map(|words| String::from_utf8(words.join(&b' ')).unwrap()).collect();
-    assert_eq!(commands, ["XCFGSET x IDMP-DURATION 10 IDMP-MAXSIZE 2", "XIDMPRECORD x q one 5010001-0"]);
+}
+
+#[test]
+fn expired_idempotent_ids_are_removed_without_another_write() {
+    for messages in [3, 300] {
+        let mut replica = at_time(5_000_000);
+        for producer in 0..messages {
+            replica.ask(&format!("XADD x IDMP {producer} one MAXLEN 0 * a 1"));
+        }
+        replica.now += 50_000;
+        replica.ask("XADD x IDMP late one MAXLEN 0 * a 1");
+        let mut replica = replica.restored();
+        for left in [1, 0] {
+            replica.now = replica.machine.store().next_expiry().unwrap() + 1;
+            while replica.machine.store().next_expiry().is_some_and(|due| due < replica.now) {
+                assert_eq!(replica.tick(), ":0\r\n", "no key has expired");
+            }
+            assert_eq!(extras(replica.machine.store().get(0, b"x").unwrap()).messages().count(), left);
+        }
+        assert_eq!(replica.machine.store().next_expiry(), None);
+        assert!(replica.machine.store().totals().bytes < 100);
+    }
+}
+
+#[test]
+fn released_entries_return_in_the_order_of_their_release_from_cluster_version_7_on() {
+    let mut old = Replica::at(ClusterVersion::V6);
+    (1..=4).for_each(|id| _ = old.ask(&format!("XADD x {id} a 1")));
+    old.check(&[("XGROUP CREATE x g $", "+OK"), ("XNACK x g FAIL IDS 2 4 3 FORCE", ":2")]);
+    let mut new = old.restored();
+    new.apply(encoded(op::UPGRADE, &["7"]));
+    for (mut replica, expected) in [(old, ["1-0", "2-0", "3-0", "4-0"]), (new, ["3-0", "4-0", "2-0", "1-0"])]
+    {
+        replica.check(&[("XNACK x g FAIL IDS 2 1 2 FORCE", ":2"), ("XNACK x g FAIL IDS 1 1", ":1")]);
+        let reply = replica.restored().ask("XREADGROUP GROUP g c CLAIM 1000 STREAMS x >");
+        assert_eq!(reply.split(' ').filter(|word| word.ends_with("-0")).collect::<Vec<_>>(), expected);
+    }
+}
+
+fn copy_by_dump(replica: &mut Replica) {
+    replica.check(&[("EVAL return(redis.call('restore','y',0,redis.call('dump','x'))) 2 x y", "+OK")]);
+}
+
+#[test]
+fn a_restored_stream_is_whole_whichever_of_its_entries_are_gone() {
+    let setup = "XADD x 1 a 1; XADD x 2 a 2; XADD x 3 a 3; XADD x 4 a 4; XGROUP CREATE x g 0; XGROUP CREATE x h 0; \
+        XREADGROUP GROUP g c COUNT 3 STREAMS x >; XREADGROUP GROUP h  STREAMS x >";
+    let releases = "XNACK x g FATAL IDS 2 3 1; XNACK x h SILENT IDS 1 2";
+    for uses in ["XLEN x", releases, "XCFGSET x IDMP-MAXSIZE 7; XIDMPRECORD x p i 4; XIDMPRECORD x q i 1"] {
+        for losses in [
+            "XLEN x",
+            "XDEL x 1",
+            "XDEL x 2 4",
+            "XTRIM x MAXLEN 2",
+            "XTRIM x MAXLEN 0",
+            "XTRIM x MAXLEN 0; XSETID x 0 ENTRIESADDED 0",
+            "XDEL x 1; XTRIM x MAXLEN 0; XSETID x 1; XADD x 2-5 a 5",
+        ] {
+            let mut replica = at_time(5_000);
+            for line in [setup, uses, losses].iter().flat_map(|lines| lines.split("; ")) {
+                assert!(!replica.ask(line).starts_with('-'), "{line}");
+            }
+            copy_by_dump(&mut replica);
+            let [original, copy] = [b"x", b"y"].map(|key| replica.machine.store().get(0, key).unwrap());
+            assert_eq!(
+                parts(copy).collect::<Vec<_>>(),
+                parts(original).collect::<Vec<_>>(),
+                "{uses}; {losses}"
+            );
+            assert_eq!(extras(copy), extras(original), "{uses}; {losses}");
+        }
+    }
+}
+
+#[test]
+fn cluster_version_6_restores_and_expires_streams_as_released() {
+    let mut replica = Replica::at(ClusterVersion::V6);
+    for line in [
+        "XADD x IDMP p i * a 1",
+        "XGROUP CREATE x g 0",
+        "XREADGROUP GROUP g c STREAMS x >",
+        "XTRIM x MAXLEN 0",
+    ] {
+        replica.ask(line);
+    }
+    copy_by_dump(&mut replica);
+    replica.check(&[("XPENDING y g - + 9", "*0")]);
+    assert_eq!(replica.machine.store().next_expiry(), None);
 }
 
 #[test]

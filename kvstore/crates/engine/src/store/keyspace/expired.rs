@@ -1,4 +1,4 @@
-//! The removal of expired keys and hash fields.
+//! The removal of expired keys, hash fields and idempotent IDs.
 
 use super::Keyspace;
 use crate::store::{kind::Kind, prefetch::PREFETCH_BATCH, record::Record, tables::Tables};
@@ -8,6 +8,8 @@ use crate::store::{kind::Kind, prefetch::PREFETCH_BATCH, record::Record, tables:
 pub(crate) struct Expired {
     /// The number of keys and fields removed.
     pub(crate) count: usize,
+    /// The number of idempotent IDs removed.
+    messages: usize,
     pub(crate) keys: Vec<Box<[u8]>>,
     /// The hashes that lost fields.
     pub(crate) hashes: Vec<Box<[u8]>>,
@@ -20,11 +22,11 @@ impl Keyspace {
     }
 
     /// Removes up to `limit` expired keys and hash fields, earliest first. `remove_fields` removes at most
-    /// the given number of expired fields from a hash and returns how many it removed.
+    /// the given number of expired fields from a hash, or IDs from a stream, and returns how many it removed.
     pub(crate) fn remove_expired(
         &mut self,
         limit: usize,
-        remove_fields: impl Fn(&mut Tables, usize) -> usize,
+        remove_fields: impl Fn(Kind, &mut Tables, usize) -> usize,
     ) -> Expired {
         let mut expired = Expired::default();
         let mut due = self.expiry_index.take(self.clock, limit).into_iter();
@@ -32,16 +34,23 @@ impl Keyspace {
             if at % PREFETCH_BATCH == 0 {
                 self.prefetch(due.as_slice().iter().map(|key| &**key));
             }
-            let (key, left) = (due.next().unwrap_or_default(), limit - expired.count);
-            if left > 0 && self.get(&key).is_none() {
-                self.unlink(&key);
-                expired.count += 1;
-                expired.keys.push(key);
-                continue;
-            }
-            if left > 0 {
-                expired.count += self.modify(&key, Kind::Hash, |tables| remove_fields(tables, left));
-                expired.hashes.push(key.clone());
+            let key = due.next().unwrap_or_default();
+            let left = limit - expired.count - expired.messages;
+            match (left > 0).then(|| self.get(&key).map(Record::kind)) {
+                None => {}
+                Some(None) => {
+                    self.unlink(&key);
+                    expired.count += 1;
+                    expired.keys.push(key);
+                    continue;
+                }
+                Some(Some(kind @ Kind::Stream)) => {
+                    expired.messages += self.modify(&key, kind, |tables| remove_fields(kind, tables, left));
+                }
+                Some(Some(kind)) => {
+                    expired.count += self.modify(&key, kind, |tables| remove_fields(kind, tables, left));
+                    expired.hashes.push(key.clone());
+                }
             }
             // If the key has anything left to expire, the index needs it again for a later tick.
             let next = self.stored(&key).and_then(Record::next_expiry);

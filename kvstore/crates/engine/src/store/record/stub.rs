@@ -32,7 +32,7 @@ pub(super) struct Packed {
     pub(super) blob: Blob,
     pub(super) elements: u32,
     pub(super) value_bytes: u32,
-    /// The earliest expiry time of a hash field, or 0.
+    /// The earliest expiry time of a hash field or an idempotent ID, or 0.
     pub(super) field_expiry: u64,
 }
 
