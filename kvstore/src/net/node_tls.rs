@@ -33,13 +33,10 @@ impl NodeTls {
         if self.is_only_way { format!("{TLS_SCHEME}{address}") } else { address.to_owned() }
     }
 
-    /// Counts and logs a failed TLS handshake.
+    /// Counts a failed TLS handshake. The listener has already warned of it.
     pub fn record_failed_handshake(&self, peer: std::net::SocketAddr, error: &std::io::Error) {
-        // Logged exponentially less often, since anyone can cause this.
-        let count = self.failed_handshakes.fetch_add(1, Relaxed) + 1;
-        if count.is_power_of_two() {
-            tracing::warn!(%peer, count, "TLS handshake failed: {error}");
-        }
+        self.failed_handshakes.fetch_add(1, Relaxed);
+        tracing::debug!(%peer, "TLS handshake failed: {error}");
     }
 
     /// Problems that need an operator's attention.

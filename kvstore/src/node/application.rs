@@ -7,7 +7,7 @@ use paxos_server::{
     Failure, Server,
     admin::Protocol,
     backup::BackupFormat,
-    node::{Application, Clients, Layout, Opening, Ports, Running, Starting},
+    node::{Application, Clients, Exposure, Layout, Opening, Ports, Running, Starting},
 };
 
 use super::{
@@ -72,6 +72,18 @@ impl Application for Store {
 
     fn check(&self) -> Result<Vec<String>> {
         self.config.check_own().map(|()| self.config.warnings())
+    }
+
+    fn exposure(&self) -> Exposure {
+        let config = &self.config;
+        let mut ports = Exposure::default();
+        ports.has_password = !config.server.access.password.0.is_empty();
+        ports.has_client_certificates = config.tls.client_auth;
+        ports.add("--resp", config.resp.as_ref());
+        ports.add("--sentinel", config.sentinel.as_ref());
+        let advertised = config.advertise_tls_resp.as_ref().or(config.advertise_resp.as_ref());
+        ports.add_tls("--tls-resp", config.tls.resp.as_ref(), advertised);
+        ports
     }
 
     fn listen(&mut self, ports: &mut Ports<Arc<Serving>>) -> Result<()> {

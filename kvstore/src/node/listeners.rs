@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use paxos_server::{net::reachable, node::Ports};
+use paxos_server::{net, node::Ports};
 
 use super::config::Config;
 use crate::{
@@ -58,25 +58,33 @@ impl Bound {
 
     /// The addresses to advertise, given the advertised `peer` address.
     pub(super) fn addresses(&self, config: &Config, peer: &str, http: Option<SocketAddr>) -> Addresses {
-        let main = |bound: Option<SocketAddr>, advertised: &Option<String>| {
-            let derived = bound.map(|bound| reachable(bound, peer));
+        let main = |bound: Option<SocketAddr>, configured, advertised: &Option<String>| {
+            let derived = bound.map(|bound| net::advertised(configured, bound, peer));
             advertised.clone().or(derived).unwrap_or_default()
         };
         // The other listeners for Redis clients default to the host of `--advertise-resp`.
-        let secondary =
-            |bound: SocketAddr, advertised: &Option<String>| match (advertised, &config.advertise_resp) {
-                (Some(advertised), _) => advertised.clone(),
-                (None, Some(resp)) => format!("{}:{}", host(resp), bound.port()),
-                (None, None) => reachable(bound, peer),
-            };
+        let secondary = |bound: SocketAddr, configured, advertised: &Option<String>| match (
+            advertised,
+            &config.advertise_resp,
+        ) {
+            (Some(advertised), _) => advertised.clone(),
+            (None, Some(resp)) => format!("{}:{}", host(resp), bound.port()),
+            (None, None) => net::advertised(configured, bound, peer),
+        };
         let advertised_tls =
             if config.resp.is_some() { &config.advertise_tls_resp } else { &config.advertise_resp };
         Addresses {
             peer: peer.to_owned(),
-            resp: main(self.resp.or(self.tls_resp), &config.advertise_resp),
-            tls_resp: self.tls_resp.map(|bound| secondary(bound, advertised_tls)),
-            sentinel: self.sentinel.map(|bound| secondary(bound, &config.advertise_sentinel)),
-            http: main(http, &config.advertise_http),
+            resp: main(
+                self.resp.or(self.tls_resp),
+                config.resp.as_ref().or(config.tls.resp.as_ref()),
+                &config.advertise_resp,
+            ),
+            tls_resp: self.tls_resp.map(|bound| secondary(bound, config.tls.resp.as_ref(), advertised_tls)),
+            sentinel: self
+                .sentinel
+                .map(|bound| secondary(bound, config.sentinel.as_ref(), &config.advertise_sentinel)),
+            http: main(http, config.http.as_ref().or(config.tls.http.as_ref()), &config.advertise_http),
         }
     }
 }

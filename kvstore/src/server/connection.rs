@@ -8,13 +8,14 @@ use std::{
 };
 
 use kvstore_engine::Flags;
+use paxos_transports::tcp::Ticket;
 use tokio::{
     sync::futures::Notified,
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    budget::{Budget, Reservation, Window},
+    budget::{Budget, Reservation, UNRESERVED_BYTES, Window},
     context::Env,
     pipeline::{Io, Pipeline},
     socket::{Event, MAX_STALL, Socket},
@@ -37,7 +38,13 @@ const LONG_PIPELINE_BYTES: usize = 4 << 10;
 const DRAIN_GRACE: Duration = Duration::from_millis(200);
 
 /// Serves a client until it leaves or violates the protocol, or the future is dropped.
-pub(super) async fn serve(env: Env<'_>, budget: &Budget, stream: Box<dyn Duplex>, endpoints: Endpoints) {
+pub(super) async fn serve(
+    env: Env<'_>,
+    budget: &Budget,
+    stream: Box<dyn Duplex>,
+    endpoints: Endpoints,
+    ticket: Box<Ticket>,
+) {
     let clients = &env.services.clients;
     let mut connection = Connection {
         env,
@@ -50,7 +57,11 @@ pub(super) async fn serve(env: Env<'_>, budget: &Budget, stream: Box<dyn Duplex>
         protocol_error: None,
         pipeline: Pipeline::new(env.cluster.replicas.groups()),
         has_reported_backlog: false,
+        ticket: Some(ticket),
     };
+    if !connection.is_unauthenticated() {
+        connection.ticket = None;
+    }
     tracing::debug!(client = connection.session.id, peer = %connection.session.endpoints.peer, "connected");
     let result = connection.run().await;
     let (client, peer) = (connection.session.id, connection.session.endpoints.peer);
@@ -99,6 +110,8 @@ struct Connection<'a> {
     protocol_error: Option<ProtocolError>,
     pipeline: Pipeline,
     has_reported_backlog: bool,
+    /// Until the client has logged in, a new one may take its place.
+    ticket: Option<Box<Ticket>>,
 }
 
 impl Drop for Connection<'_> {
@@ -135,7 +148,7 @@ impl<'a> Connection<'a> {
         loop {
             if !self.has_work() {
                 self.parse();
-                if self.expects_more() {
+                if self.expects_more() && !self.is_unauthenticated() {
                     Box::pin(self.extend_window()).await;
                 }
                 if self.has_work() {
@@ -164,6 +177,11 @@ impl<'a> Connection<'a> {
             self.socket.try_flush()?;
             if is_stalled && self.socket.replies.has_capacity() {
                 continue;
+            }
+            if self.is_unauthenticated() && self.needed_bytes() > UNRESERVED_BYTES {
+                let error = "NOAUTH Authentication required before a large command or pipeline.";
+                write::error(&mut self.socket.replies.bytes, error);
+                return Ok(ControlFlow::Break(self.socket.close().await?));
             }
             let is_answered = is_done && self.socket.is_empty();
             if is_answered && self.env.services.clients.retain_too_much() {
@@ -200,6 +218,16 @@ impl<'a> Connection<'a> {
                 self.pipeline.end();
             }
         }
+    }
+
+    fn is_unauthenticated(&self) -> bool {
+        self.env.services.auth.users.is_unauthenticated(&self.session)
+    }
+
+    /// The size of both buffers, once the current argument has arrived.
+    fn needed_bytes(&self) -> usize {
+        let input = self.socket.input.len();
+        input + self.parser.wanted_bytes(input) + self.socket.replies.bytes.len()
     }
 
     /// Whether a parsed command, or the protocol error after the last one, is unanswered.
@@ -254,7 +282,9 @@ impl<'a> Connection<'a> {
 
     /// Executes parsed commands while the reply buffer has capacity; returns whether no input is left.
     async fn execute(&mut self) -> bool {
-        let Self { env, budget, session, socket, parser, window, next, protocol_error, pipeline, .. } = self;
+        let Self {
+            env, budget, session, socket, parser, window, next, protocol_error, pipeline, ticket, ..
+        } = self;
         let Socket { stream, input, replies, .. } = socket;
         let mut io = Io { env: *env, session, parser, input, replies, stream: &**stream };
         while *next < parser.len() && !io.session.is_closed() {
@@ -269,6 +299,7 @@ impl<'a> Connection<'a> {
                 return false;
             }
             *next += 1;
+            ticket.take_if(|_| !env.services.auth.users.is_unauthenticated(io.session));
         }
         if !pipeline.flush(&mut io).await {
             return false;

@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
+use paxos_transports::tcp::Evictable;
 use tokio::task::JoinSet;
 
 use super::{connection, instance::Server};
@@ -49,6 +51,7 @@ pub(crate) async fn serve(
 
 async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()>) {
     let services = &server.services;
+    let unauthenticated = Evictable::default();
     loop {
         let (accepted, port) = tokio::select! {
             biased;
@@ -73,11 +76,10 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
             is_public: port == Port::Sentinel && ports.is_sentinel_public,
             fd: incoming.descriptor(),
         };
-        let rejection = if connections.len() as u64 >= services.tuning.client_limit() {
-            Some(invalid!("max number of clients reached"))
+        let rejection = if services.auth.users.are_protected() && !endpoints.is_local() {
+            Some(RequestError::ProtectedMode)
         } else {
-            (services.auth.users.are_protected() && !endpoints.is_local())
-                .then_some(RequestError::ProtectedMode)
+            free_slot(connections, &unauthenticated, services.tuning.client_limit()).await.err()
         };
         if let Some(error) = rejection {
             services.metrics.refused_clients.increment();
@@ -86,11 +88,28 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
         }
         incoming.configure(services.tuning.keepalive_seconds.get());
         let server = Arc::clone(server);
-        connections.spawn(async move {
+        let serve = |ticket| async move {
             match incoming.establish().await {
-                Ok(stream) => connection::serve(server.env(), &server.budget, stream, endpoints).await,
+                Ok(stream) => {
+                    connection::serve(server.env(), &server.budget, stream, endpoints, ticket).await;
+                }
                 Err(error) => server.cluster.directory.tls().record_failed_handshake(peer, &error),
             }
-        });
+        };
+        connections.spawn(unauthenticated.add(peer.ip(), |ticket| serve(Box::new(ticket))).map(drop));
     }
+}
+
+async fn free_slot(
+    connections: &mut JoinSet<()>,
+    unauthenticated: &Evictable,
+    limit: u64,
+) -> Result<(), RequestError> {
+    while connections.len() as u64 >= limit {
+        if connections.try_join_next().is_none() {
+            unauthenticated.evict().await.ok_or_else(|| invalid!("max number of clients reached"))?;
+            connections.join_next().await;
+        }
+    }
+    Ok(())
 }

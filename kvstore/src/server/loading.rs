@@ -5,9 +5,10 @@ use std::{convert::Infallible, io, time::Duration};
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use paxos_transports::tcp::{Evictable, Ticket};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 use crate::{
@@ -16,30 +17,30 @@ use crate::{
     resp::{Limits, Parser, is, write},
 };
 
-/// Further clients wait in the listener's backlog.
+/// A further client replaces one of these.
 const MAX_CONNECTIONS: usize = 256;
 const MAX_COMMAND_BYTES: usize = 64 << 10;
-/// Connections are closed after this long, so that connection pools lock nobody out.
-const MAX_AGE: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Dropping the future closes its connections.
 pub(crate) async fn serve(listeners: &ListenerSet, startup: &Startup) -> Infallible {
     startup.grace_ended().await;
     let mut connections = FuturesUnordered::new();
+    let evictable = Evictable::default();
     loop {
         tokio::select! {
             biased;
             Some(_) = connections.next() => {}
+            Some(_) = evictable.evict(), if connections.len() >= MAX_CONNECTIONS => drop(connections.next().await),
             accepted = listeners.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((incoming, _)) => connections.push(timeout(MAX_AGE, answer(incoming, startup))),
+                Ok((incoming, peer)) => connections.push(evictable.add(peer.ip(), |ticket| answer(incoming, startup, ticket))),
                 Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             },
         }
     }
 }
 
-async fn answer(incoming: Box<dyn Accepted>, startup: &Startup) -> io::Result<()> {
+async fn answer(incoming: Box<dyn Accepted>, startup: &Startup, _ticket: Ticket) -> io::Result<()> {
     let mut stream = incoming.establish().await?;
     let mut parser = Parser::new(Limits { max_command_bytes: MAX_COMMAND_BYTES, ..Limits::default() });
     let mut input = BytesMut::with_capacity(4 << 10);

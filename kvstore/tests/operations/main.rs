@@ -19,4 +19,5 @@ mod released_api;
 mod resources;
 mod startup;
 #[cfg(feature = "tls")]
+mod strangers;
 mod tls;

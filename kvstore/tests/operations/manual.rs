@@ -2,7 +2,7 @@
 
 use std::{env, fmt::Write as _, fs, net::Ipv4Addr, path::Path, process::Command};
 
-use kvstore_testkit::{HOST, has_tool, skip};
+use kvstore_testkit::{HOST, has_tool, missing, skip};
 
 const PAGE: &str = include_str!("../../../paxos/book/kvstore/deploying.md");
 
@@ -21,9 +21,7 @@ fn commands() -> String {
             _ => {}
         }
     }
-    // Use loopback addresses unique to this process, on which the page's fixed ports are free.
-    let [high, low] = [std::process::id() / 250, std::process::id()].map(|n| n % 250 + 1);
-    commands.replace("127.0.0.", &format!("127.{high}.{low}."))
+    commands
 }
 
 #[test]
@@ -31,14 +29,68 @@ fn the_deployment_guide_works_as_written() {
     if HOST.ip() == Ipv4Addr::LOCALHOST {
         return skip("this system has only one loopback address");
     }
+    // Use loopback addresses unique to this process, on which the page's fixed ports are free.
+    let [high, low] = [std::process::id() / 250, std::process::id()].map(|n| n % 250 + 1);
+    follow(Command::new("bash"), &commands().replace("127.0.0.", &format!("127.{high}.{low}.")));
+}
+
+/// Creates the hosts `db1` to `db4`, and runs each `kvstore serve` on the first one that it names.
+const HOSTS: &str = r#"set -e
+export no_proxy='*'
+mount -t tmpfs none /run
+ip link add lan up type bridge
+ip address add 192.0.2.254/24 dev lan
+for id in 1 2 3 4; do
+  ip netns add db$id
+  ip link add to$id up master lan type veth peer name eth0 netns db$id
+  ip netns exec db$id sh -ec "ip address add 192.0.2.$id/24 dev eth0; ip link set eth0 up; ip link set lo up"
+  echo "192.0.2.$id db$id" >> hosts
+done
+mount --bind hosts /etc/hosts
+kvstore() {
+  if [[ $1 = serve && $* =~ db[1-4] ]]; then exec ip netns exec "$BASH_REMATCH" kvstore "$@"; fi
+  command kvstore "$@"
+}
+"#;
+
+/// A fourth node joins. Then its name is mapped as Debian's installer does.
+const JOIN: &str = r#"wait $drill
+sed -e 's/^id = 1/id = 4/; s/db1/db4/; s/node-1/node-4/; s/^cluster = .*/join = "db1:7101"\npeer = "db4:7101"/' db1/kvstore.toml > db4.toml
+kvstore serve --config db4.toml >&2 &
+timeout 60 sh -c 'until curl -fs http://db4:7201/readyz; do sleep 0.2; done'
+kvstore member promote 4 --wait
+kvstore status -o json > status
+if grep 192.0.2 status; then exit 1; fi
+echo 127.0.1.1 db4 > hosts
+[ "$(kvstore config check db4.toml 2>&1 | grep -c 'db4 resolves to the loopback address 127.0.1.1')" = 3 ]
+"#;
+
+#[test]
+fn the_deployment_guide_works_with_host_names_on_separate_hosts() {
+    if !cfg!(target_os = "linux") {
+        return skip("only Linux has network namespaces");
+    }
+    let isolated = |program| {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--net", "--mount", program]);
+        command
+    };
+    if !isolated("ip").arg("link").output().is_ok_and(|it| it.status.success()) {
+        return missing("a network namespace", "install iproute2, and allow user namespaces");
+    }
+    let page = commands().replace("127.0.0.", "db").replace("3=db3\n", "3=db3,4=db4\n");
+    follow(isolated("bash"), &[HOSTS, &page, JOIN].concat());
+}
+
+fn follow(mut shell: Command, script: &str) {
     if !["redis-cli", "curl"].into_iter().all(has_tool) {
         return;
     }
     let directory = tempfile::tempdir().expect("a directory");
     let program = Path::new(env!("CARGO_BIN_EXE_kvstore")).parent().expect("the program is in a directory");
     let path = format!("{}:{}", program.display(), env::var("PATH").unwrap_or_default());
-    let output = Command::new("bash")
-        .args(["-c", &commands()])
+    let output = shell
+        .args(["-c", script])
         .current_dir(directory.path())
         .env("PATH", path)
         .output()

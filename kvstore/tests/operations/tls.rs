@@ -136,7 +136,12 @@ fn client_certificates_can_be_required() {
     let served = Served::start(&["--tls-client-auth"]);
     let put = over_tls(served.resp, &["put", "key", "value"], &flags(&served.set(), "client"));
     assert!(put.status.success(), "{}", output_text(&put));
+    (0..300).for_each(|_| drop(TcpStream::connect((HOST.ip(), served.resp))));
     let refused = over_tls(served.resp, &["put", "key", "other"], &served.authority());
+    eventually("the probes do not hide the reason", || {
+        let log = served.cluster.log(1);
+        if log.contains("presented no certificate") { Ok(()) } else { Err(log) }
+    });
     assert!(
         !refused.status.success() && !output_text(&refused).contains("may have been executed"),
         "{}",
@@ -176,6 +181,51 @@ fn valid_certificates_are_reloaded_without_a_restart_and_invalid_ones_are_reject
         if trusts(&new.join("ca.crt")) { Ok(()) } else { Err("not yet") }
     });
     assert!(!trusts(&old_ca));
+}
+
+#[test]
+fn a_ca_is_rotated_and_each_step_out_of_order_raises_an_alarm() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| directory.path().join(name);
+    let install = |node: usize, issuer: &str, trusted: &[&str]| {
+        let own = at(&node.to_string());
+        std::fs::create_dir_all(&own).expect("a directory");
+        let bundle = trusted.iter().flat_map(|set| std::fs::read(at(set).join("ca.crt")).expect("a CA"));
+        std::fs::write(own.join("ca.crt"), bundle.collect::<Vec<_>>()).expect("a bundle");
+        for file in ["node-1.crt", "node-1.key"] {
+            std::fs::copy(at(issuer).join(file), own.join(file)).expect("a copy");
+        }
+        [flags(&own, "node-1"), vec!["--tls-peers=require".into()]].concat()
+    };
+    certificates(&at("old"));
+    certificates(&at("new"));
+    let mut cluster = Cluster::new(2, &[]);
+    for node in [1, 2] {
+        cluster.flags = install(node, "old", &["old"]);
+        cluster.start_node(node);
+    }
+    [1, 2].into_iter().for_each(|node| cluster.wait_until_it_reads(node));
+    for (node, issuer, trusted, expected) in [
+        (1, "new", &["old"][..], Some("not signed by a trusted CA")),
+        (1, "new", &["old", "new"], Some("cannot connect to node 2 again")),
+        (2, "old", &["old", "new"], None),
+        (1, "new", &["new"], Some("cannot connect to node 2 again")),
+        (2, "new", &["new"], None),
+    ] {
+        install(node, issuer, trusted);
+        eventually("the alarms of node 1 are current", || {
+            [1, 2].into_iter().for_each(|node| signal(cluster.pid(node), "-HUP"));
+            let alarms = cluster.status(1).map_err(|error| error.to_string())?["alarms"].to_string();
+            if expected.map_or(!alarms.contains("TLS"), |it| alarms.contains(it)) {
+                Ok(())
+            } else {
+                Err(alarms)
+            }
+        });
+    }
+    cluster.kill(2);
+    cluster.start_node(2);
+    cluster.wait_until_it_reads(2);
 }
 
 /// Sends a command to a plaintext or TLS endpoint and formats the reply.

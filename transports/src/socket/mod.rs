@@ -1,6 +1,7 @@
 //! What the connections of peers and of clients have in common.
 
 mod backoff;
+pub(crate) mod eviction;
 #[cfg_attr(not(feature = "tls"), path = "no_session.rs")]
 mod session;
 mod stream;
@@ -9,7 +10,7 @@ mod tls_error;
 pub(crate) mod verdict;
 
 #[cfg(feature = "tls")]
-pub(crate) use self::session::Session;
+pub(crate) use self::session::{Session, describe};
 pub use self::stream::Stream;
 #[cfg(feature = "tls")]
 pub use self::tls_error::TlsError;

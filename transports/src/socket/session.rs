@@ -143,7 +143,7 @@ impl Write for Outgoing<'_> {
 }
 
 /// Describes a TLS error for operators.
-fn describe(error: &Error) -> String {
+pub(crate) fn describe(error: &Error) -> String {
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side does not speak TLS".into()

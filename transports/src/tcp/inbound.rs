@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc};
 
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use paxos::{
     transport::{Inbox, Incoming},
     wire::Prefix,
@@ -23,31 +23,55 @@ use super::{
     shared::Shared,
     silence::{Activity, keepalive_interval},
 };
-use crate::{client, socket::verdict::HandshakeError};
+use crate::{
+    client,
+    socket::{
+        eviction::{Evictable, Ticket},
+        verdict::HandshakeError,
+    },
+};
 
 pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener, inbox: Inbox) {
     let slots = Arc::new(Semaphore::new(shared.config.max_inbound_connections));
+    let handshakes = Evictable::default();
     loop {
         match listener.accept().await {
-            Ok((stream, remote)) => match slots.clone().try_acquire_owned() {
-                Ok(slot) => {
-                    let connection = serve(shared.clone(), stream, remote, inbox.clone(), slot);
-                    shared.spawn(connection);
+            Ok((stream, remote)) => {
+                if let Some(slot) = take_slot(&shared, &slots, &handshakes, remote).await {
+                    let connection =
+                        |ticket| serve(shared.clone(), stream, remote, inbox.clone(), slot, ticket);
+                    shared.spawn(handshakes.add(remote.ip(), connection).map(drop));
                 }
-                Err(_) => shared.reject_connection(
-                    remote,
-                    &format!(
-                        "too many connections: max_inbound_connections is {}",
-                        shared.config.max_inbound_connections
-                    ),
-                ),
-            },
+            }
             Err(error) => {
-                shared.warnings.warn(&format!("cannot accept connections now: {error}"));
+                shared.warnings.warn_once("accept", &format!("cannot accept connections now: {error}"));
                 tokio::time::sleep(shared.config.min_backoff).await;
             }
         }
     }
+}
+
+/// `None` if peers hold all slots.
+async fn take_slot(
+    shared: &Shared,
+    slots: &Arc<Semaphore>,
+    handshakes: &Evictable,
+    remote: SocketAddr,
+) -> Option<OwnedSemaphorePermit> {
+    if let Ok(slot) = slots.clone().try_acquire_owned() {
+        return Some(slot);
+    }
+    let mut free = pin!(slots.clone().acquire_owned());
+    let evicted = tokio::select! {
+        biased;
+        slot = &mut free => return slot.ok(),
+        evicted = handshakes.evict() => evicted,
+    };
+    let why =
+        format!("too many connections: max_inbound_connections is {}", shared.config.max_inbound_connections);
+    shared.reject_connection(evicted.unwrap_or(remote.ip()), &why);
+    evicted?;
+    free.await.ok()
 }
 
 /// Why a connection ends.
@@ -74,12 +98,15 @@ async fn serve(
     remote: SocketAddr,
     inbox: Inbox,
     slot: OwnedSemaphorePermit,
+    ticket: Ticket,
 ) {
     // Only latency suffers if this fails.
     let _ = socket.set_nodelay(true);
     // Subscribed before the handshake, so that no change after the caller's verification is missed.
     let reverifications = shared.identities.reverifications();
-    match timeout(shared.config.handshake_timeout, admit(&shared, socket, remote, &inbox)).await {
+    let admitted = timeout(shared.config.handshake_timeout, admit(&shared, socket, remote, &inbox)).await;
+    drop(ticket);
+    match admitted {
         Ok(Ok(Admitted::Peer(stream, caller))) => {
             serve_peer(&shared, stream, caller, remote, &inbox, reverifications).await;
         }

@@ -6,7 +6,7 @@
 //! fails independently.
 //!
 //! * A connection starts with a handshake in which both sides check cluster, node and protocol version. A
-//!   refused caller is told why, counted, and logged at most once per second.
+//!   refused caller is told why and counted. Each reason is logged once per minute.
 //! * Processes started from copies of the same disk have the same ids. Members accept the process that
 //!   responds at the node's address in the membership. The other is refused, and stops sending once it
 //!   notices that it is a duplicate ([`Transport::doubles`]).
@@ -55,6 +55,11 @@ pub use self::{
 };
 use crate::client::{Server, ServerConfig};
 pub use crate::socket::Stream;
+#[doc(hidden)]
+pub use {
+    self::warnings::Warnings,
+    crate::socket::eviction::{Evictable, Ticket},
+};
 
 /// How a [`Tcp`] transport behaves. Start from [`TcpConfig::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +72,8 @@ pub struct TcpConfig {
     pub max_control_queue_bytes: usize,
     /// The limit on queued bulk frames per peer, in bytes. An empty queue accepts one larger frame.
     pub max_bulk_queue_bytes: usize,
-    /// The limit on incoming connections, not counting established clients. Each peer needs two.
+    /// The limit on incoming connections, not counting established clients. Each peer needs two. At the limit,
+    /// a new connection replaces one that has not completed its handshake.
     pub max_inbound_connections: usize,
     /// How long connecting and the handshake may take.
     pub handshake_timeout: Duration,
@@ -170,6 +176,8 @@ impl Tcp {
         config.check().map_err(TransportError::Configuration)?;
         let listen = || {
             let listener = TcpListener::bind(&config.listen)?;
+            // With a short backlog, a burst of other callers would cost a peer a retransmission timeout.
+            let _ = socket2::SockRef::from(&listener).listen(i32::MAX);
             listener.set_nonblocking(true)?;
             let local_addr = listener.local_addr()?;
             Ok((listener, local_addr))

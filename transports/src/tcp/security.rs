@@ -14,7 +14,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use super::{Answer, Introduction, Stream, handshake, warnings::Warnings};
 #[cfg(feature = "tls")]
-use crate::tls::{Credentials, TlsError};
+use crate::tls::{Credentials, Requirement, TlsError};
 use crate::{
     socket::{
         connect,
@@ -54,7 +54,10 @@ impl Security {
     /// The credentials lack a certificate or CAs, or `name` is not a valid DNS name or IP address.
     #[cfg(feature = "tls")]
     pub fn tls(credentials: Credentials, name: Option<String>, is_required: bool) -> Result<Self, TlsError> {
-        Ok(Self { tls: Some(MutualTls::new(credentials, name, is_required)?), ..Self::default() })
+        let tls = MutualTls::new(credentials.clone(), name.clone(), is_required)?;
+        credentials.require([Requirement::ServerAuth, Requirement::ClientAuth, Requirement::Trust]);
+        credentials.require(name.map(Requirement::NodeName));
+        Ok(Self { tls: Some(tls), ..Self::default() })
     }
 
     /// The number of open plaintext connections with other nodes. Once it is 0 on every node, TLS can be

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
-    net::{SocketAddr, TcpListener},
+    net::TcpListener,
     sync::{
         Arc, Mutex, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -379,7 +379,7 @@ impl Shared {
     }
 
     /// Counts and logs a rejected connection.
-    pub(super) fn reject_connection(&self, remote: SocketAddr, why: &str) {
+    pub(super) fn reject_connection(&self, remote: impl std::fmt::Display, why: &str) {
         self.totals.refused_strangers.fetch_add(1, Ordering::Relaxed);
         self.warnings.warn_once(why, &format!("refused a connection from {remote}: {why}"));
     }

@@ -35,6 +35,11 @@ impl Certificate {
         (from..=to).contains(&time.as_secs())
     }
 
+    pub(super) fn validity(&self) -> String {
+        let validity = self.fields().validity();
+        format!("from {} to {}", validity.not_before, validity.not_after)
+    }
+
     /// Before version 3.2, OpenSSL issues a version 1 certificate unless it is given an extension.
     pub(super) fn is_version_1(&self) -> bool {
         self.fields().version() == Version::V1

@@ -1,28 +1,34 @@
 //! A certificate, its private key, and the trusted CAs.
 
 use std::{
+    collections::BTreeSet,
     io,
-    path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError, RwLock},
     time::SystemTime,
 };
 
 use rustls::{
     ClientConfig, ClientConnection, ServerConfig, ServerConnection,
-    client::verify_server_name,
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::{ParsedCertificate, danger::ClientCertVerifier as _},
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
+    server::danger::ClientCertVerifier as _,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::net::TcpStream;
 
 use super::{
     certificate::{Certificate, authority_expiry},
-    defect::{Defect, quoted},
+    defect::Defect,
+    names::server_name,
+    pem::{certificates, key},
+    requirement::{Requirement, Subject},
     verifier::Verifier,
 };
-use crate::socket::{Session, Stream, TlsError};
+use crate::{
+    lock::locked,
+    socket::{Session, Stream, TlsError},
+};
 
 /// The paths of PEM files. A server needs a certificate, a client needs CAs, and mutual TLS needs both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +53,8 @@ pub enum Callers {
 pub struct Credentials {
     files: Arc<CredentialFiles>,
     current: Arc<RwLock<Arc<Loaded>>>,
+    /// Each use of the credentials adds its own.
+    requirements: Arc<Mutex<BTreeSet<Requirement>>>,
 }
 
 /// The parsed contents of the files.
@@ -70,29 +78,72 @@ impl Credentials {
     /// A file is unreadable or invalid, or the key does not match the certificate.
     pub fn load(files: CredentialFiles) -> Result<Self, TlsError> {
         let loaded = Loaded::new(&files, read(&files)?)?;
-        Ok(Self { files: Arc::new(files), current: Arc::new(RwLock::new(Arc::new(loaded))) })
+        Ok(Self {
+            files: Arc::new(files),
+            current: Arc::new(RwLock::new(Arc::new(loaded))),
+            requirements: Arc::new(Mutex::new([Requirement::Version3, Requirement::Dates].into())),
+        })
     }
 
     /// Reads the files again and returns whether they changed. Existing connections are unaffected.
     ///
     /// # Errors
     ///
-    /// See [`load`](Self::load). After an error, the previous credentials stay in use.
+    /// See [`load`](Self::load). It also fails if the new certificate has a defect that the old one does not: in its version
+    /// or dates and, [between nodes](crate::tcp::Security::tls), in its usage, name or issuer. After an error, the previous
+    /// credentials stay in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let contents = read(&self.files)?;
         if contents == self.current().contents {
             return Ok(false);
         }
         let loaded = Loaded::new(&self.files, contents)?;
-        // Refuse to switch to a version 1 certificate: if mutual TLS is in use, every new connection would
-        // fail.
-        if self.current().certificate().is_some_and(|current| !current.is_version_1())
-            && let Some(new) = loaded.certificate().filter(Certificate::is_version_1)
-        {
-            return Err(self.explain(Defect::Version1, &new, "HOST"));
+        let current = self.current();
+        // An expired certificate is not worth keeping.
+        if self.check(&current, &Requirement::Dates).is_ok() {
+            let requirements = locked(&self.requirements).clone();
+            let mut met = requirements.iter().filter(|it| self.check(&current, it).is_ok());
+            met.try_for_each(|it| self.check(&loaded, it))?;
         }
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
         Ok(true)
+    }
+
+    pub(crate) fn require(&self, requirements: impl IntoIterator<Item = Requirement>) {
+        locked(&self.requirements).extend(requirements);
+    }
+
+    /// Makes a reload preserve that clients can connect to `host`. Fails if they cannot do so now.
+    #[doc(hidden)]
+    pub fn require_host(&self, host: &str) -> Result<(), TlsError> {
+        let requirements = [Requirement::ServerAuth, Requirement::Host(host.into())];
+        self.require(requirements.clone());
+        requirements.iter().try_for_each(|it| self.check(&self.current(), it))
+    }
+
+    /// Adds the name that other nodes verify.
+    #[doc(hidden)]
+    pub fn require_node_name(&self, name: &str) {
+        self.require([Requirement::NodeName(name.into())]);
+    }
+
+    /// Fails if the credentials are used between nodes, and one with the same CAs would reject the certificate.
+    #[doc(hidden)]
+    pub fn check_for_nodes(&self) -> Result<(), TlsError> {
+        let requirements = locked(&self.requirements).clone();
+        if !requirements.contains(&Requirement::Trust) {
+            return Ok(());
+        }
+        requirements.range(..=Requirement::Trust).try_for_each(|it| self.check(&self.current(), it))
+    }
+
+    fn check(&self, loaded: &Loaded, requirement: &Requirement) -> Result<(), TlsError> {
+        let Some((path, key)) = &self.files.certificate else { return Ok(()) };
+        requirement.check(Subject {
+            chain: &loaded.chain,
+            verifier: loaded.verifier.as_deref(),
+            files: (path, key),
+        })
     }
 
     /// The earliest expiry time of the certificate and its intermediate certificates.
@@ -182,22 +233,6 @@ impl Credentials {
         };
         verifier.verify_client_cert(certificate, intermediates, UnixTime::now()).is_ok()
     }
-}
-
-/// Whether the first certificate of `chain` is valid for `host`.
-pub(super) fn is_valid_for(chain: &[CertificateDer<'_>], host: &str) -> bool {
-    let certificate = chain.first().and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
-    let (Some(certificate), Ok(name)) = (certificate, server_name(host)) else {
-        return false;
-    };
-    verify_server_name(&certificate, &name).is_ok()
-}
-
-/// Parses a DNS name or an IP address, with or without brackets.
-pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    ServerName::try_from(bare.to_owned())
-        .map_err(|_| TlsError(format!("'{host}' is not a valid DNS name or IP address")))
 }
 
 /// The contents of the files, in a fixed order.
@@ -302,31 +337,4 @@ fn certified_key(
         (None, Err(error)) => return Err(error.to_string()),
     };
     is_match.then_some(own).ok_or_else(|| "the key does not match the certificate".into())
-}
-
-fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        _ if Certificate::parse(text).is_some() => Err(TlsError(format!(
-            "{} is DER, not PEM; convert it with `openssl x509 -inform DER -in {} -out new.crt`",
-            path.display(),
-            quoted(path)
-        ))),
-        Ok(_) => Err(TlsError(format!("{} contains no PEM certificate", path.display()))),
-        Err(error) => Err(TlsError(format!("{} is damaged: {error}", path.display()))),
-    }
-}
-
-fn key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(text).map_err(|_| {
-        let problem = format!("{} contains no private key in unencrypted PEM", path.display());
-        if String::from_utf8_lossy(text).contains("ENCRYPTED") {
-            return TlsError(format!(
-                "{problem}; decrypt it with `openssl pkey -in {} -out new.key`",
-                quoted(path)
-            ));
-        }
-        TlsError(problem)
-    })
 }

@@ -9,7 +9,8 @@ use super::{TlsError, certificate::Certificate};
 pub(super) enum Defect {
     Version1,
     NoAltNames,
-    Purpose,
+    NoServerAuth,
+    NoClientAuth,
     SignatureAlgorithm,
 }
 
@@ -33,6 +34,7 @@ impl Defect {
         let alt_name = host.map(|host| host.trim_matches(['[', ']'])).map(|host| {
             format!("subjectAltName={}:{host}", if host.parse::<IpAddr>().is_ok() { "IP" } else { "DNS" })
         });
+        let both_usages = Some("extendedKeyUsage=serverAuth,clientAuth".into());
         let (problem, extension) = match self {
             Self::Version1 => (
                 "is X.509 version 1, but verification requires version 3",
@@ -41,10 +43,8 @@ impl Defect {
             Self::NoAltNames => {
                 ("has no subjectAltName, and the common name is not used as a host name", alt_name)
             }
-            Self::Purpose => (
-                "has an extendedKeyUsage that excludes this use",
-                Some("extendedKeyUsage=serverAuth,clientAuth".into()),
-            ),
+            Self::NoServerAuth => ("has an extendedKeyUsage that excludes serverAuth", both_usages),
+            Self::NoClientAuth => ("has an extendedKeyUsage that excludes clientAuth", both_usages),
             Self::SignatureAlgorithm => ("is signed with an unsupported algorithm, such as SHA-1", None),
         };
         let name =

@@ -12,8 +12,11 @@ mod certificate;
 mod credentials;
 mod defect;
 mod mutual;
+mod names;
+mod pem;
+mod requirement;
 mod verifier;
 
 pub use self::credentials::{Callers, CredentialFiles, Credentials};
-pub(crate) use self::mutual::MutualTls;
+pub(crate) use self::{mutual::MutualTls, requirement::Requirement};
 pub use crate::socket::TlsError;

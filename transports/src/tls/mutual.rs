@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::net::TcpStream;
 
-use super::{Callers, Credentials, TlsError, credentials};
+use super::{Callers, Credentials, TlsError, names};
 use crate::socket::Stream;
 
 /// How one side authenticates itself and verifies the other.
@@ -26,7 +26,7 @@ impl MutualTls {
             return Err(TlsError("mutual TLS requires both a certificate and trusted CAs".into()));
         }
         credentials.check_version(node_name.as_deref().unwrap_or("HOST"))?;
-        node_name.as_deref().map(credentials::server_name).transpose()?;
+        node_name.as_deref().map(names::server_name).transpose()?;
         Ok(Self { credentials, node_name, is_required })
     }
 
@@ -49,7 +49,7 @@ impl MutualTls {
     pub(crate) fn check_is_node(&self, caller: &Stream, clients: Option<&Self>) -> Result<(), String> {
         let chain = caller.peer_certificates();
         match &self.node_name {
-            Some(name) if !credentials::is_valid_for(&chain, name) => {
+            Some(name) if !names::is_valid_for(&chain, name) => {
                 Err(format!("the caller's certificate is not for '{name}', the name of the nodes"))
             }
             // The clients' CA may be an intermediate of the nodes' CA, or be listed in both files.

@@ -6,7 +6,7 @@
 //! key can already issue certificates that are accepted. The handshake still proves possession of that key.
 //! A CA with name constraints is excluded from the rule, since it cannot issue certificates for every name.
 
-use std::sync::Arc;
+use std::{net::Ipv4Addr, sync::Arc};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
@@ -57,6 +57,21 @@ impl Verifier {
         &self.trusted
     }
 
+    /// Verifies a certificate as a client's and as a server's, except for its names.
+    pub(super) fn verify_node(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.verify_client_cert(certificate, intermediates, now)?;
+        // The name is checked last.
+        match self.verify_server_cert(certificate, intermediates, &Ipv4Addr::LOCALHOST.into(), &[], now) {
+            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => Ok(()),
+            verified => verified.map(drop),
+        }
+    }
+
     fn is_in_ca_file(&self, der: &CertificateDer<'_>) -> bool {
         self.trusted.iter().any(|trusted| trusted.as_ref() == der.as_ref())
     }
@@ -76,17 +91,18 @@ impl Verifier {
             return error;
         };
         let reissue = |defect: Defect| defect.explain(&certificate, None, host);
+        let wrong_usage = if host.is_some() { Defect::NoServerAuth } else { Defect::NoClientAuth };
         let advice = match cause {
             _ if certificate.is_version_1() => reissue(Defect::Version1),
             CertificateError::NotValidForNameContext { .. } if !certificate.has_alt_names() => {
                 reissue(Defect::NoAltNames)
             }
-            CertificateError::InvalidPurposeContext { .. } => reissue(Defect::Purpose),
+            CertificateError::InvalidPurposeContext { .. } => reissue(wrong_usage),
             CertificateError::UnsupportedSignatureAlgorithmContext { .. } => reissue(Defect::SignatureAlgorithm),
             CertificateError::Other(_) if certificate.is_ca() && !self.is_in_ca_file(der) => TlsError(
                 "the other side's certificate is self-signed or is a CA certificate; to trust it, add it to the CA file".into(),
             ),
-            CertificateError::Other(_) if !certificate.allows(purpose(host)) => reissue(Defect::Purpose),
+            CertificateError::Other(_) if !certificate.allows(purpose(host)) => reissue(wrong_usage),
             _ => return error,
         };
         CertificateError::Other(OtherError(Arc::new(advice))).into()

@@ -49,7 +49,13 @@ pub(in crate::cli) fn run(file: &Path, directory: &Path, serve: &Command) -> Res
     Ok(Exit::Ok)
 }
 
-fn report(Conversion { losses, omitted, .. }: &Conversion) {
+fn report(Conversion { settings, losses, omitted, .. }: &Conversion) {
+    if let Some(name) = settings.get("tls-peer-name") {
+        print_line!(
+            "\nSo that a client cannot act as a node, each node's certificate must be valid for {name}.\n\
+             Reissue them, or set tls-peer-name to a name that they all have and no client's has."
+        );
+    }
     if !omitted.is_empty() {
         print_line!("\nNot needed (defaults, tuning, and Redis' own persistence and replication):");
         let names = omitted.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -65,6 +71,7 @@ fn config(conversion: &Conversion) -> String {
     let mut text = String::from(
         "# Converted from a Redis configuration. 'kvstore config init FILE' lists all settings.\n\n\
          # This node's ID, and the peer addresses of all initial members: 1=host:port,2=host:port,...\n\
+         # No password covers the peer port. On other than loopback addresses, it needs tls-peers and tls-peer-name.\n\
          id = 1\n\
          cluster = \"1=127.0.0.1:7101\"\n\
          data-dir = \"kvstore-data\"\n\n\

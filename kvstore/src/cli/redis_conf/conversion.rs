@@ -98,6 +98,8 @@ impl Conversion {
             || yes_or_no(source, "tls-cluster")? == Some(true)
         {
             self.set("tls-peers", "require");
+            // A replica of Redis also needs the password, but a node needs only its certificate.
+            self.set("tls-peer-name", "kvstore-node");
         }
         if yes_or_no(source, "cluster-enabled")? == Some(true) {
             self.set("cluster-mode", "yes");

@@ -50,7 +50,7 @@ fn listeners_keep_their_addresses_and_their_protection() {
         ("protected-mode no\nuser default off", r#"protected-mode=true resp="0.0.0.0:6379""#),
         (
             "bind *\nport 0\ntls-port 6380\ntls-replication yes",
-            r#"protected-mode=true resp="off" tls-client-auth=true tls-peers="require" tls-resp="0.0.0.0:6380""#,
+            r#"protected-mode=true resp="off" tls-client-auth=true tls-peer-name="kvstore-node" tls-peers="require" tls-resp="0.0.0.0:6380""#,
         ),
     ] {
         assert_eq!(settings(&convert(text)), expected, "{text}");

@@ -19,7 +19,7 @@ use tokio::{
 const BUDGET_BYTES: usize = 8 << 20;
 
 /// A connection may buffer this much more than it has reserved.
-const UNRESERVED_BYTES: usize = 64 << 10;
+pub(in crate::server) const UNRESERVED_BYTES: usize = 64 << 10;
 
 /// A client that takes longer to send what it has reserved continues without a reservation, so that it does
 /// not delay the others.

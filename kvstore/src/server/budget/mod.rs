@@ -6,7 +6,7 @@ mod window;
 
 use self::{commands::CommandBudget, input::InputBudget, window::WindowBudget};
 pub(super) use self::{
-    input::Reservation,
+    input::{Reservation, UNRESERVED_BYTES},
     window::{BASE_COMMANDS, Window},
 };
 

@@ -189,6 +189,15 @@ impl Users {
             && (self.rejects_remote(session) || !self.update_access(session) || session.access.user.is_none())
     }
 
+    /// Whether the client needs a login and has none. Unlike [`require_login_of`](Self::require_login_of), it changes nothing.
+    #[inline]
+    pub(crate) fn is_unauthenticated(&self, session: &Session) -> bool {
+        if session.access.user.is_some() || session.access.provisional.is_some() {
+            return false;
+        }
+        if self.are_known() { !self.default_needs_no_password() } else { self.has_initial_password() }
+    }
+
     /// How long the next login from this client's address has to wait.
     pub(super) fn delays(&self, session: &Session) -> Delays {
         self.throttle.lock().unwrap_or_else(PoisonError::into_inner).delays(session.endpoints.peer.ip())

@@ -6,7 +6,11 @@ use paxos_transports::{
     tcp::Security,
     tls::{Callers, CredentialFiles, Credentials},
 };
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType,
+    ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
+    IsCa, KeyPair, date_time_ymd,
+};
 
 use super::*;
 
@@ -187,6 +191,72 @@ async fn credentials_reload_while_in_use_and_invalid_files_are_rejected() {
     assert_eq!(served.reload(), Ok(true));
     assert!(!is_let_in(&with_old).await && is_let_in(&with_new).await);
     assert!(served.expiry() > expiry);
+}
+
+#[test]
+fn a_working_certificate_is_not_replaced_by_one_that_peers_would_reject() {
+    type Change = fn(&mut CertificateParams);
+    let [trusted, other] = [authority(), authority()];
+    let directory = tempfile::tempdir().unwrap();
+    let at = directory.path();
+    let of_node = || {
+        let credentials = Credentials::load(files(at)).unwrap();
+        Security::tls(credentials.clone(), Some("node".into()), true).unwrap();
+        credentials
+    };
+    let defects: [(_, Change, _); 7] = [
+        (&trusted, |it| it.extended_key_usages = vec![ServerAuth], "excludes clientAuth"),
+        (&trusted, |it| it.extended_key_usages = vec![ClientAuth], "excludes serverAuth"),
+        (&trusted, |it| it.not_after = date_time_ymd(2001, 1, 1), "to 2001-01-01"),
+        (&trusted, |it| it.not_before = date_time_ymd(2200, 1, 1), "from 2200-01-01"),
+        (&trusted, |it| it.subject_alt_names.truncate(1), "not valid for 'node'"),
+        (&trusted, |it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "is a CA certificate"),
+        (&other, |_| {}, "not signed by a trusted CA"),
+    ];
+    for (issuer, change, expected) in defects {
+        write(at, &trusted, &["db1", "node"], |_| {});
+        let working = of_node();
+        write(at, issuer, &["db1", "node"], change);
+        fs::write(at.join("authority"), trusted.pem()).unwrap();
+        let refusal = working.reload().unwrap_err();
+        assert!(refusal.to_string().contains(expected), "{refusal}");
+        assert_eq!(working.check_for_nodes(), Ok(()));
+        let defective = of_node();
+        assert_eq!(defective.check_for_nodes(), Err(refusal));
+        write(at, &trusted, &["node"], |_| {});
+        assert_eq!((working.reload(), defective.reload()), (Ok(true), Ok(true)));
+    }
+}
+
+#[test]
+fn a_certificate_that_only_serves_clients_must_keep_its_host_but_not_client_auth() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = directory.path();
+    write(at, &authority(), &["db1"], |_| {});
+    let credentials = Credentials::load(files(at)).unwrap();
+    credentials.require_host("db1").unwrap();
+    write(at, &authority(), &["db2"], |_| {});
+    assert!(credentials.reload().unwrap_err().to_string().contains("not valid for 'db1'"));
+    write(at, &authority(), &["db1"], |it| it.extended_key_usages = vec![ServerAuth]);
+    assert_eq!(credentials.reload(), Ok(true));
+}
+
+#[tokio::test]
+async fn callers_that_stall_in_their_handshakes_do_not_lock_out_a_peer() {
+    for security in [Security::default(), required(&authority())] {
+        let mut two = Node::start_with(2, CLUSTER, security.clone(), |config| {
+            config.max_inbound_connections = 8;
+            config.handshake_timeout = Duration::from_hours(1);
+        })
+        .await;
+        let mut strangers = Vec::new();
+        for sent in [&b""[..], b"\x16", b"P"].repeat(10) {
+            let mut stranger = TcpStream::connect(two.address()).await.unwrap();
+            stranger.write_all(sent).await.unwrap();
+            strangers.push(stranger);
+        }
+        connected(&mut start(1, &security).await, &mut two).await;
+    }
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use crate::{
     admin::Stop,
     config::Config,
     failure::{Exit, Failure, Result},
+    net::Certificates,
     node::{Definition, Node},
     program::Program,
     terminal::{Signals, block_on_threads, eprint_line, errors},
@@ -87,6 +88,15 @@ pub(super) fn check(mut own: impl CommandLine, flags: &ArgMatches, has_id: bool)
 
 fn check_node(definition: &Definition<()>, config: &Config, has_id: bool) -> Result<()> {
     definition.check_settings(config)?.iter().for_each(|warning| eprint_line!("note: {warning}"));
+    // `serve` raises an alarm instead, because a single node works with such a certificate.
+    match config.certificates.as_ref().and_then(Certificates::defect) {
+        // The certificate may be that of another node than the placeholder.
+        Some(defect) if !has_id && config.tls_peer_name.is_none() => {
+            eprint_line!("note: as node {}: {defect}", config.node.id);
+        }
+        Some(defect) => return Err(Failure::usage(defect)),
+        None => {}
+    }
     if has_id { definition.check_directory(config) } else { Ok(()) }
 }
 

@@ -77,6 +77,9 @@ pub(super) struct ServeFlags {
     /// Any other address than a loopback one needs --password-file. Nodes that join must be able to reach it
     #[arg(long, env = "PROGRAM_HTTP", value_name = "HOST:PORT")]
     http: Option<String>,
+    /// A file whose first line is a password that gives access only to the web page, the status and /metrics
+    #[arg(long, env = "PROGRAM_MONITOR_PASSWORD_FILE", value_name = "FILE")]
+    monitor_password_file: Option<PathBuf>,
     /// The address for administration [default: --tls-http or --http, with the peer address's host instead of
     /// 0.0.0.0]
     #[arg(
@@ -236,6 +239,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         state_engine,
         listen,
         http,
+        monitor_password_file,
         advertise_http,
         tls_listen,
         tls_http,
@@ -247,6 +251,9 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
     };
     let (listen, http) =
         (plaintext(listen, &tls_listen, DEFAULT_LISTEN), plaintext(http, &tls_http, DEFAULT_HTTP));
+    let monitor_password = monitor_password_file.as_deref().map(Secret::from_file).transpose();
+    let monitor_password =
+        monitor_password.map_err(|error| Failure::usage(format!("--monitor-password-file {error}")))?;
     let Http { password, certificates, .. } = login;
     Ok(Config {
         node,
@@ -258,6 +265,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         tls_http,
         advertise_http,
         password,
+        monitor_password,
         certificates,
         tls_peers,
         tls_peer_name,

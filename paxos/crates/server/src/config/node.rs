@@ -220,6 +220,11 @@ impl NodeConfig {
         self.advertise_peer.as_ref().or(self.peer.as_ref().filter(|peer| !is_wildcard(peer)))
     }
 
+    /// The peer address that other nodes connect to, unless only the data directory has it.
+    pub(crate) fn own_address(&self) -> Option<&String> {
+        self.advertised_peer().or_else(|| self.cluster.as_ref()?.get(&self.id))
+    }
+
     /// The address of the peer listener, if it differs from the advertised one.
     pub(crate) fn peer_listener(&self) -> Option<String> {
         self.peer.clone().filter(|peer| Some(peer) != self.advertised_peer())

@@ -43,6 +43,8 @@ pub struct Config {
     /// The administrator's password, the same on all nodes. It is required unless `http` and `tls_http` are
     /// loopback addresses.
     pub password: Option<Secret>,
+    /// A second password, which gives access only to the web page, the status and the metrics.
+    pub monitor_password: Option<Secret>,
     /// This node's certificate, and the CAs to trust.
     pub certificates: Option<Certificates>,
     /// TLS between nodes. By default it is required if there are `certificates`.
@@ -67,6 +69,7 @@ impl Config {
             tls_http: None,
             advertise_http: None,
             password: None,
+            monitor_password: None,
             certificates: None,
             tls_peers: None,
             tls_peer_name: None,
@@ -81,8 +84,17 @@ impl Config {
             let needs = "--cluster or --discover, and no --restore";
             return Err(ConfigError::Requires("--import", needs).into());
         }
-        if self.password.as_ref().is_some_and(|password| password.0.is_empty()) {
+        if self.password.iter().chain(&self.monitor_password).any(|password| password.0.is_empty()) {
             return Err(Failure::usage("the password is empty"));
+        }
+        if self.monitor_password.is_some()
+            && (self.password.is_none() || self.password == self.monitor_password)
+        {
+            return Err(ConfigError::Requires(
+                "--monitor-password-file",
+                "--password-file with another password",
+            )
+            .into());
         }
         self.check_listeners(program, has_routes)?;
         self.security(program).map(drop)

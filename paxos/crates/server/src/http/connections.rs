@@ -1,14 +1,23 @@
-//! A bounded pool of HTTP connections. When it is full the oldest one is closed, so idle ones lock nobody
-//! out.
+//! A bounded pool of HTTP connections. When it is full, a new one replaces one that has no complete request, or else the
+//! oldest.
 
 use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use axum::extract::ConnectInfo;
-use hyper::{Request, server::conn::http1, service::service_fn};
+use axum::{body::Body, extract::ConnectInfo};
+use hyper::{
+    Request,
+    body::{Body as _, Incoming},
+    server::conn::http1,
+    service::service_fn,
+};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use paxos_transports::tcp::{Evictable, Ticket};
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
-use super::site::{PoolEvent, Site};
+use super::{
+    body::Observed,
+    site::{PoolEvent, Site},
+};
 use crate::net::{Accepted, Acceptor, Certificates, ListenerSet};
 
 /// The maximum number of open connections to the operators' port.
@@ -45,6 +54,7 @@ pub(crate) async fn serve(site: Arc<Site>, listeners: ListenerSet, limits: Limit
     let mut connections = JoinSet::new();
     // Oldest first. A sender closes its connection, within the time that it sends.
     let mut closers = VecDeque::new();
+    let idle = Evictable::default();
     loop {
         site.notify(PoolEvent::Open(connections.len()));
         let accepted = tokio::select! {
@@ -65,14 +75,21 @@ pub(crate) async fn serve(site: Arc<Site>, listeners: ListenerSet, limits: Limit
             closers.retain(|closer: &oneshot::Sender<Duration>| !closer.is_closed());
         }
         while connections.len() >= limits.connections {
-            if closers.pop_front().is_some() {
+            let evicted = tokio::select! {
+                biased;
+                _ = connections.join_next() => continue,
+                evicted = idle.evict() => evicted,
+            };
+            if evicted.is_some() || closers.pop_front().is_some() {
                 site.notify(PoolEvent::Evicted);
             }
             connections.join_next().await;
         }
         let (closer, closed) = oneshot::channel();
         closers.push_back(closer);
-        connections.spawn(serve_connection(incoming, peer, Arc::clone(&site), closed));
+        connections.spawn(idle.add(peer.ip(), |ticket| {
+            serve_connection(incoming, peer, Arc::clone(&site), closed, Arc::new(ticket))
+        }));
     }
     drop(listeners);
     closers.into_iter().for_each(|closer| _ = closer.send(limits.drain));
@@ -84,16 +101,28 @@ async fn serve_connection(
     peer: SocketAddr,
     site: Arc<Site>,
     closer: oneshot::Receiver<Duration>,
+    ticket: Arc<Ticket>,
 ) {
     incoming.configure(KEEPALIVE_SECONDS);
     let stream = match incoming.establish().await {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "HTTP: the TLS handshake failed"),
     };
-    let service = service_fn(move |mut request: Request<_>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
         let site = Arc::clone(&site);
-        async move { Ok::<_, Infallible>(site.respond(request).await) }
+        let request = request.map(|body| {
+            if body.is_end_stream() {
+                ticket.protect();
+                return Body::new(body);
+            }
+            Body::new(Observed { body, ticket: Arc::downgrade(&ticket), on_drop: Ticket::protect })
+        });
+        let ticket = Arc::downgrade(&ticket);
+        async move {
+            let response = site.respond(request).await;
+            Ok::<_, Infallible>(response.map(|body| Observed { body, ticket, on_drop: Ticket::expose }))
+        }
     });
     let mut protocol = http1::Builder::new();
     protocol.timer(TokioTimer::new()).header_read_timeout(MAX_IDLE);
@@ -113,51 +142,59 @@ async fn serve_connection(
 
 #[cfg(test)]
 mod tests {
+    use axum::{Router, routing::get};
+    use futures_util::FutureExt as _;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::{TcpListener, TcpStream},
     };
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::{net::Listeners, platform::Startup};
 
-    async fn request(stream: &mut TcpStream) -> std::io::Result<String> {
-        stream.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+    async fn send(address: SocketAddr, text: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(text.as_bytes()).await.unwrap();
+        stream
+    }
+
+    async fn receive(stream: &mut TcpStream) -> String {
         let mut reply = [0; 1024];
-        let read = stream.read(&mut reply).await?;
-        Ok(String::from_utf8_lossy(&reply[..read]).into_owned())
+        let read = stream.read(&mut reply).await.unwrap();
+        String::from_utf8_lossy(&reply[..read]).into_owned()
     }
 
     #[tokio::test]
-    async fn the_oldest_connection_is_closed_for_a_new_one() {
+    async fn connections_without_a_complete_request_make_way_and_end_no_response() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let site = Site::starting(Startup::default());
-        let (stop, stopped) = oneshot::channel::<()>();
-        let server = tokio::spawn(serve(
-            Arc::clone(&site),
+        let finish = CancellationToken::new();
+        let finished = finish.clone();
+        let download = async || {
+            Body::from_stream(finished.cancelled_owned().map(|()| Ok::<_, Infallible>("end")).into_stream())
+        };
+        let routes = Router::new().route("/download", get(download)).fallback(async |_: String| "ok\n");
+        site.attach(routes, |event| assert!(!matches!(event, PoolEvent::Open(5..))));
+        let limits = Limits { connections: 4, ..Limits::OPERATORS };
+        tokio::spawn(serve(
+            site,
             ListenerSet::of(Listeners::from(listener)),
-            Limits::OPERATORS,
-            stopped,
+            limits,
+            std::future::pending::<()>(),
         ));
-        let mut used = TcpStream::connect(address).await.unwrap();
-        assert!(request(&mut used).await.unwrap().ends_with("ok\n"));
-        let (observer, events) = std::sync::mpsc::channel();
-        site.attach(axum::Router::new().fallback("ok\n"), move |event| observer.send(event).unwrap());
-        let mut idle = Vec::new();
-        for _ in 1..MAX_CONNECTIONS {
-            idle.push(TcpStream::connect(address).await.unwrap());
+
+        let mut download = send(address, "GET /download HTTP/1.1\r\n\r\n").await;
+        assert!(receive(&mut download).await.starts_with("HTTP/1.1 200"));
+        let mut strangers = Vec::new();
+        for text in ["", "GET /", "GET / HTTP/1.1\r\n\r\n", "POST / HTTP/1.1\r\nContent-Length: 9\r\n\r\n"] {
+            for _ in 0..8 {
+                strangers.push(send(address, text).await);
+            }
+            assert!(receive(&mut send(address, "GET /livez HTTP/1.1\r\n\r\n").await).await.ends_with("ok\n"));
         }
-        // The first connection is now idle too, and is the oldest.
-        let mut newest = TcpStream::connect(address).await.unwrap();
-        assert!(request(&mut newest).await.unwrap().ends_with("ok\n"));
-        assert_eq!(used.read(&mut [0]).await.unwrap_or(0), 0);
-        let seen: Vec<_> = events.try_iter().skip_while(|event| *event != PoolEvent::Evicted).collect();
-        assert_eq!(seen, [PoolEvent::Evicted, PoolEvent::Open(MAX_CONNECTIONS)]);
-        drop(stop);
-        server.await.unwrap();
-        for mut stream in idle {
-            assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
-        }
+        finish.cancel();
+        assert!(receive(&mut download).await.contains("end"));
     }
 }

@@ -26,17 +26,33 @@ pub(crate) fn require_password<S: Clone + Send + Sync + 'static>(
     router: Router<S>,
     program: Program,
     password: Option<Secret>,
+    monitor_password: Option<Secret>,
 ) -> Router<S> {
-    let Some(Secret(password)) = password else { return router };
+    let Some(password) = password else { return router };
     router.route_layer(middleware::from_fn(move |request: Request, next: Next| {
         let (_, given) = basic_login(request.headers()).unwrap_or_default();
-        let is_admitted = bool::from(password.as_bytes().ct_eq(given.as_bytes()));
+        let is_given = |secret: &Secret| bool::from(secret.0.as_bytes().ct_eq(given.as_bytes()));
+        let is_administrator = is_given(&password);
+        let is_monitor = monitor_password.as_ref().is_some_and(is_given);
         async move {
-            if is_admitted {
+            if is_administrator || is_monitor && only_monitors(program, &request) {
                 next.run(request).await
+            } else if is_monitor {
+                (StatusCode::FORBIDDEN, "this password can only monitor; use the administrator's\n")
+                    .into_response()
             } else {
-                challenge(program, "log in with any user name and the administrator's password\n")
+                challenge(
+                    program,
+                    "log in with any user name and the administrator's or the monitoring password\n",
+                )
             }
         }
     }))
+}
+
+fn only_monitors(program: Program, request: &Request) -> bool {
+    let path = request.uri().path();
+    request.method().is_safe()
+        && (matches!(path, "/" | "/cluster" | "/status" | "/metrics")
+            || path == format!("/admin/{program}/status"))
 }

@@ -1,5 +1,6 @@
 //! HTTP for operators and their tools: probes, metrics and the web page.
 
+mod body;
 mod connections;
 mod login;
 mod responses;

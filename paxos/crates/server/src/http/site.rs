@@ -8,7 +8,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use hyper::{body::Incoming, service::Service as _};
+use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::SetOnce;
 
@@ -47,7 +47,7 @@ impl Site {
         }
     }
 
-    pub(super) async fn respond(&self, request: Request<Incoming>) -> Response {
+    pub(super) async fn respond(&self, request: Request) -> Response {
         let path = request.uri().path();
         let is_probe = matches!(path, "/livez" | "/readyz" | "/trafficz");
         let (_, router) = tokio::select! {

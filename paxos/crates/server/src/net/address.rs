@@ -33,7 +33,21 @@ pub fn is_loopback(address: &str) -> bool {
     ip(address).map_or(host(address) == "localhost", |ip| ip.is_loopback())
 }
 
-/// The address at which others reach a listener. A wildcard is replaced by the host of the peer address.
+/// Whether the host is a name instead of an IP address.
+pub(crate) fn has_name(address: &str) -> bool {
+    !address.starts_with('[') && ip(address).is_none() && host(address).contains(char::is_alphabetic)
+}
+
+/// The address at which others reach a listener. A `configured` name is kept: a certificate may be valid only for it,
+/// and it may resolve differently elsewhere or later.
+pub fn advertised(configured: Option<&String>, bound: SocketAddr, peer: &str) -> String {
+    match configured.filter(|address| has_name(address)) {
+        Some(address) => format!("{}:{}", host(address), bound.port()),
+        None => reachable(bound, peer),
+    }
+}
+
+/// Like [`advertised`], for a listener without a name. A wildcard is replaced by the host of the peer address.
 pub fn reachable(bound: SocketAddr, peer: &str) -> String {
     if !bound.ip().is_unspecified() {
         return bound.to_string();
@@ -75,6 +89,17 @@ pub fn check_listener(flag: &str, address: Option<&String>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_listener_with_a_name_is_advertised_by_that_name_and_its_actual_port() {
+        for (configured, bound, expected) in [
+            ("db1.example:0", "10.0.0.1:7001", "db1.example:7001"),
+            ("0:7001", "0.0.0.0:7001", "peer:7001"),
+            ("fd00::1:7001", "[fd00::1]:7001", "[fd00::1]:7001"),
+        ] {
+            assert_eq!(advertised(Some(&configured.into()), bound.parse().unwrap(), "peer:7101"), expected);
+        }
+    }
 
     #[test]
     fn a_wildcard_listener_is_advertised_with_the_host_of_the_peer_address() {

@@ -14,12 +14,14 @@ use paxos_transports::{
 };
 use tokio::net::TcpStream;
 
+use super::problems::Problems;
+
 /// Why a certificate or key file cannot be used.
 pub type CertificateError = paxos_transports::tls::TlsError;
 
 /// A certificate with its private key, and the CAs to trust. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Certificates(Credentials, Arc<Mutex<Option<String>>>);
+pub struct Certificates(Credentials, Arc<Mutex<Problems>>);
 
 impl Certificates {
     /// Reads a certificate and its key, the CAs to trust, or both.
@@ -40,8 +42,7 @@ impl Certificates {
 }
 
 impl Certificates {
-    /// Why the last reload failed.
-    pub(super) fn reload_error(&self) -> &Mutex<Option<String>> {
+    pub(super) fn problems(&self) -> &Mutex<Problems> {
         &self.1
     }
 
@@ -55,6 +56,18 @@ impl Certificates {
         node_name: Option<String>,
     ) -> Result<ClientConfig, CertificateError> {
         config.with_tls(self.0.clone(), node_name)
+    }
+
+    pub(crate) fn require_host(&self, host: &str) -> Result<(), CertificateError> {
+        self.0.require_host(host)
+    }
+
+    pub(crate) fn require_node_name(&self, name: &str) {
+        self.0.require_node_name(name);
+    }
+
+    pub(crate) fn check_for_nodes(&self) -> Result<(), CertificateError> {
+        self.0.check_for_nodes()
     }
 
     /// Whether there is a certificate to present.

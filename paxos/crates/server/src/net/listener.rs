@@ -1,9 +1,9 @@
 //! Listeners: a service accepts plaintext connections, TLS connections, or both on separate ports.
 
-use std::{future::pending, io, net::SocketAddr, os::fd::AsRawFd as _, time::Duration};
+use std::{future::pending, io, net::SocketAddr, os::fd::AsRawFd as _, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use paxos_transports::tcp::Stream;
+use paxos_transports::tcp::{Stream, Warnings};
 use rustix::net::sockopt;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -35,6 +35,7 @@ pub struct Acceptor {
     client_auth: bool,
     /// Sent to clients that speak plaintext, in the service's own protocol.
     plaintext_reply: &'static str,
+    warnings: Arc<Warnings>,
 }
 
 impl From<TcpListener> for Listeners {
@@ -66,7 +67,13 @@ impl Listeners {
         client_auth: bool,
         plaintext_reply: &'static str,
     ) -> Self {
-        Self { tls: Some((listener, Acceptor { certificates, client_auth, plaintext_reply })), ..self }
+        Self {
+            tls: Some((
+                listener,
+                Acceptor { certificates, client_auth, plaintext_reply, warnings: Arc::default() },
+            )),
+            ..self
+        }
     }
 
     /// Accepts the next connection from either listener.
@@ -117,7 +124,15 @@ impl Incoming {
     pub async fn handshake(self) -> io::Result<Stream> {
         let Self { socket, acceptor } = self;
         let Some(acceptor) = acceptor else { return Ok(socket.into()) };
-        timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await?
+        let peer = socket.peer_addr()?;
+        timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await?.inspect_err(|error| {
+            // The other errors come from callers that only connect, such as a load balancer's probes.
+            if error.kind() == io::ErrorKind::InvalidData {
+                acceptor
+                    .warnings
+                    .warn_once(&error.to_string(), &format!("TLS handshake failed: {error} (from {peer})"));
+            }
+        })
     }
 }
 
@@ -160,10 +175,10 @@ impl Accepted for Incoming {
 impl Acceptor {
     /// With `client_auth`, clients must present a certificate. One that speaks plaintext receives `plaintext_reply`.
     pub fn new(certificates: &Certificates, client_auth: bool, plaintext_reply: &'static str) -> Self {
-        Self { certificates: certificates.clone(), client_auth, plaintext_reply }
+        Self { certificates: certificates.clone(), client_auth, plaintext_reply, warnings: Arc::default() }
     }
 
-    async fn accept(self, socket: TcpStream) -> io::Result<Stream> {
+    async fn accept(&self, socket: TcpStream) -> io::Result<Stream> {
         let mut first = [TLS_HANDSHAKE];
         socket.peek(&mut first).await?;
         if first == [TLS_HANDSHAKE] {

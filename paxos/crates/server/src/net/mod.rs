@@ -5,18 +5,24 @@ mod address;
 mod certificates;
 mod listener;
 mod login;
+mod problems;
 mod secret;
 mod socket;
 mod tls;
 
-pub(crate) use self::{address::is_url, tls::CERTIFICATE_METRICS};
 #[doc(hidden)]
 pub use self::{
-    address::{check_advertised, check_listener, host, is_address, is_loopback, is_wildcard, reachable},
+    address::{
+        advertised, check_advertised, check_listener, host, is_address, is_loopback, is_wildcard, reachable,
+    },
     listener::{Incoming, Listeners},
     login::basic_login,
     secret::decode_text,
     socket::Listener,
+};
+pub(crate) use self::{
+    address::{has_name, is_url},
+    tls::CERTIFICATE_METRICS,
 };
 pub use self::{
     certificates::{CertificateError, Certificates},

@@ -8,6 +8,8 @@ use paxos_transports::{
 };
 use tokio::net::TcpStream;
 
+use super::problems::Problems;
+
 /// TLS is not built in.
 #[derive(Debug, thiserror::Error)]
 #[error("TLS is not built into this program; build it with the cargo feature tls")]
@@ -32,8 +34,7 @@ impl Certificates {
 }
 
 impl Certificates {
-    /// Why the last reload failed.
-    pub(super) fn reload_error(&self) -> &Mutex<Option<String>> {
+    pub(super) fn problems(&self) -> &Mutex<Problems> {
         match self.0 {}
     }
 
@@ -46,6 +47,18 @@ impl Certificates {
         _: ClientConfig,
         _: Option<String>,
     ) -> Result<ClientConfig, CertificateError> {
+        match self.0 {}
+    }
+
+    pub(crate) fn require_host(&self, _: &str) -> Result<(), CertificateError> {
+        match self.0 {}
+    }
+
+    pub(crate) fn require_node_name(&self, _: &str) {
+        match self.0 {}
+    }
+
+    pub(crate) fn check_for_nodes(&self) -> Result<(), CertificateError> {
         match self.0 {}
     }
 

@@ -12,7 +12,10 @@ use tokio::{
     time::sleep,
 };
 
-use super::certificates::{CertificateError, Certificates};
+use super::{
+    certificates::{CertificateError, Certificates},
+    problems::Problems,
+};
 
 /// How often the certificate files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,10 +48,24 @@ impl Certificates {
     /// until it is dropped. A node does this for its [`certificates`](crate::Config::certificates).
     #[doc(hidden)]
     pub async fn keep_current(&self) {
+        self.keep_current_with(|| async { Vec::new() }).await;
+    }
+
+    /// `probe` makes a new connection to each peer, and returns the failures of TLS. Only that shows which CAs the peers
+    /// trust, and existing links would hide a mismatch until the next restart.
+    pub(crate) async fn keep_current_with<F: Future<Output = Vec<String>>>(&self, probe: impl Fn() -> F) {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         let mut logged = Vec::new();
+        let mut needs_probe = false;
         loop {
-            let alarms = expiry_alarms(self);
+            let links = match self.defect() {
+                Some(defect) => vec![defect],
+                None if needs_probe => probe().await,
+                None => Vec::new(),
+            };
+            needs_probe = !links.is_empty();
+            self.lock_problems().links.clone_from(&links);
+            let alarms = [links, expiry_alarms(self)].concat();
             for alarm in alarms.iter().filter(|alarm| !logged.contains(*alarm)) {
                 tracing::warn!("{alarm}");
             }
@@ -59,22 +76,29 @@ impl Certificates {
             }
             let certificates = self.clone();
             if let Ok(reloaded) = spawn_blocking(move || certificates.reload()).await {
+                needs_probe |= matches!(reloaded, Ok(true));
                 self.record_reload(reloaded);
             }
         }
     }
 
+    /// Why a node with the same CAs rejects the certificate in use.
+    pub(crate) fn defect(&self) -> Option<String> {
+        self.check_for_nodes()
+            .err()
+            .map(|defect| format!("other nodes reject this node's TLS certificate: {defect}"))
+    }
+
     /// Problems that need an operator's attention.
     #[doc(hidden)]
     pub fn alarms(&self) -> Vec<String> {
-        let reload_error = self.last_error().clone();
-        let reload_error =
-            reload_error.map(|error| format!("the new TLS certificate is not in use: {error}"));
-        reload_error.into_iter().chain(expiry_alarms(self)).collect()
+        let Problems { reload, links } = self.lock_problems().clone();
+        let reload = reload.map(|error| format!("the new TLS certificate is not in use: {error}"));
+        reload.into_iter().chain(links).chain(expiry_alarms(self)).collect()
     }
 
-    /// Appends three gauges with these names: when the certificate expires, when the CA does, and whether the last
-    /// reload has failed.
+    /// Appends three gauges with these names: when the certificate expires, when the CA does, and whether a
+    /// certificate is refused.
     #[doc(hidden)]
     pub fn expose(
         certificates: Option<&Self>,
@@ -92,17 +116,19 @@ impl Certificates {
         metric(own_expiry, help, seconds(Certificates::expiry));
         let help = "Expiry time of the CA certificate, in seconds since the Unix epoch";
         metric(ca_expiry, help, seconds(Certificates::authority_expiry));
-        let has_failed = certificates.is_some_and(|it| it.last_error().is_some());
-        let help = "1 while a changed TLS certificate cannot be loaded";
+        let has_failed = certificates
+            .map(Self::lock_problems)
+            .is_some_and(|it| it.reload.is_some() || !it.links.is_empty());
+        let help = "1 while a changed TLS certificate cannot be used, or the one in use fails between nodes";
         metric(refused, help, Some(has_failed.into()));
     }
 
-    fn last_error(&self) -> MutexGuard<'_, Option<String>> {
-        self.reload_error().lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_problems(&self) -> MutexGuard<'_, Problems> {
+        self.problems().lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn record_reload(&self, reloaded: Result<bool, CertificateError>) {
-        let mut reload_error = self.last_error();
+        let reload_error = &mut self.lock_problems().reload;
         match reloaded.map_err(|error| error.to_string()) {
             Ok(is_new) => {
                 if is_new {

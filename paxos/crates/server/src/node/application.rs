@@ -13,6 +13,7 @@ use super::{
 use crate::{
     admin::Protocol,
     backup::{BackupFormat, NoBackups},
+    config::Exposure,
     failure::Result,
 };
 
@@ -46,6 +47,12 @@ pub trait Application: Send + 'static {
     /// those that have no effect.
     fn check(&self) -> Result<Vec<String>> {
         Ok(Vec::new())
+    }
+
+    /// The ports that [`listen`](Self::listen) will bind, for warnings and for the renewal of certificates.
+    #[doc(hidden)]
+    fn exposure(&self) -> Exposure {
+        Exposure::default()
     }
 
     /// Binds the ports for clients.

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     cluster::{Setup, check_data_directory},
-    config::{Config, require_tcp},
+    config::{Config, Review, require_tcp},
     error::{ConfigError, MAX_GROUPS},
     failure::{Failure, Result},
     net::PeerTls,
@@ -64,13 +64,18 @@ impl Definition<()> {
             return Err(ConfigError::Number("--groups", MAX_GROUPS.into()).into());
         }
         config.check_transport(program)?;
-        let warnings = self.application.check()?;
+        let mut warnings = self.application.check()?;
         config.check(program, !self.extras.routes.is_empty())?;
         if self.application.protocol().is_none() {
             config.check_password()?;
         }
         if layout.kind == Kind::ShardedService {
             self.check_sharded_service(config)?;
+        }
+        if let Some(peer) = config.node.own_address() {
+            let review =
+                Review { config, program, peer, listener: config.node.peer.as_ref().unwrap_or(peer) };
+            warnings.extend(review.run(self.application.exposure(), layout.accepts_handles));
         }
         Ok(warnings)
     }

@@ -12,7 +12,7 @@ use super::{
     running::Running,
     stages::{Opening, Starting},
 };
-use crate::{admin::Protocol, backup::BackupFormat, failure::Result};
+use crate::{admin::Protocol, backup::BackupFormat, config::Exposure, failure::Result};
 
 /// Carries the replica from the application to the rest of the program's code.
 #[derive(Clone)]
@@ -74,6 +74,10 @@ impl<R: Clone + Send + Sync + 'static> Application for Erased<R> {
 
     fn check(&self) -> Result<Vec<String>> {
         self.application.check()
+    }
+
+    fn exposure(&self) -> Exposure {
+        self.application.exposure()
     }
 
     fn listen(&mut self, ports: &mut Ports<()>) -> Result<()> {

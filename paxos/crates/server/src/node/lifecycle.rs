@@ -20,6 +20,7 @@ use super::{
     layout::Layout,
     monitor,
     ports::{Frontend, Port, Ports},
+    renewal,
     routes::{self, Instance},
     self_check, sharding,
     start::{self, CONNECTIONS_PER_SHARD, Registration, Start, Started},
@@ -32,7 +33,6 @@ use crate::{
     draining::Draining,
     failure::{Exit, Failure, Result},
     http::{self, Limits, PoolEvent, Site},
-    net::Certificates,
     platform::raise_open_files,
     state::{Event, Stage},
     tasks::Tasks,
@@ -167,6 +167,7 @@ impl Node<()> {
             local: local.0.clone(),
             running,
             password: config.password.clone(),
+            monitor_password: config.monitor_password.clone(),
             own_metrics: Box::new(move |to: &mut Exposition| {
                 metrics.iter().for_each(|expose| expose(&(), to));
             }),
@@ -178,7 +179,14 @@ impl Node<()> {
             archiving: start_archiving(&instance),
             replica: (),
             admin: Admin::over(http, vec![url.clone()]),
-            url: service.as_ref().and_then(|port| start::url(port.addresses, None, &manifest.peer)),
+            url: service.as_ref().and_then(|port| {
+                start::url(
+                    port.addresses,
+                    config.tls_listen.as_ref().or(config.listen.as_ref()),
+                    None,
+                    &manifest.peer,
+                )
+            }),
             operators: clients.pop().expect("the operators' port is the last one"),
             clients,
             background: Tasks::default(),
@@ -199,7 +207,7 @@ impl Node<()> {
                 self_check::run(local, &setup, &layout),
                 sharding::create_shards(local, &**running, &setup, &manifest),
                 monitor::run(local, &**running, &setup, &data_groups),
-                OptionFuture::from(local.0.certificates.as_ref().map(Certificates::keep_current)),
+                renewal::run(local),
                 local.log_warnings(&**running),
             );
         });

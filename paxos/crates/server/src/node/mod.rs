@@ -39,6 +39,7 @@ mod layout;
 mod lifecycle;
 mod monitor;
 mod ports;
+mod renewal;
 mod routes;
 mod running;
 mod self_check;
@@ -67,5 +68,7 @@ pub(crate) use self::{
     routes::administration,
     witness::Witness,
 };
+#[doc(hidden)]
+pub use crate::config::Exposure;
 #[doc(hidden)]
 pub use crate::http::{MAX_CONNECTIONS as MAX_HTTP_CONNECTIONS, PoolEvent};

@@ -30,6 +30,7 @@ pub(super) struct Instance {
     pub(super) local: LocalNode,
     pub(super) running: Arc<dyn Running>,
     pub(super) password: Option<Secret>,
+    pub(super) monitor_password: Option<Secret>,
     pub(super) own_metrics: Box<dyn Fn(&mut Exposition) + Send + Sync>,
     pub(super) is_witness: bool,
 }
@@ -73,7 +74,12 @@ impl Instance {
     }
 
     fn protect(&self, routes: Router) -> Router {
-        http::require_password(routes, self.local.0.program, self.password.clone())
+        http::require_password(
+            routes,
+            self.local.0.program,
+            self.password.clone(),
+            self.monitor_password.clone(),
+        )
     }
 }
 
@@ -112,8 +118,14 @@ pub async fn serve_operators(
     listeners: ListenerSet,
     stopped: impl Future,
 ) {
-    let instance =
-        Instance { local, running, password: None, own_metrics: Box::new(|_| ()), is_witness: false };
+    let instance = Instance {
+        local,
+        running,
+        password: None,
+        monitor_password: None,
+        own_metrics: Box::new(|_| ()),
+        is_witness: false,
+    };
     let site = Site::starting(Startup::default());
     attach(&site, &Arc::new(instance));
     http::serve(site, listeners, Limits::OPERATORS, stopped).await;

@@ -20,11 +20,11 @@ use crate::{
     admin::{Http, LocalNode, Protocol, Shared, maintenance},
     archive::{self, Archiver},
     cluster::{Launch, Setup, check_data_directory},
-    config::Config,
+    config::{Config, Review},
     error::StartError,
     failure::{Failure, Result},
     manifest::{Manifest, ManifestFile},
-    net::{PeerTls, reachable},
+    net::{self, PeerTls},
     platform::Startup,
     restore::Phase,
     state::{Event, State},
@@ -81,6 +81,7 @@ impl Start<'_> {
         let protocol = own_protocol.clone().unwrap_or_else(|| Arc::new(http.clone()));
         let mut launch = Box::pin(self.find_cluster(setup, &*protocol, is_adopted)).await?;
 
+        self.review(&launch, &*application);
         let url = self.url(&launch.manifest.peer);
         let endpoint = application.endpoint(&launch.manifest.peer).unwrap_or_else(|| url.clone());
         let (transport, clients) = self.bind_peers(&launch, &endpoint)?;
@@ -112,6 +113,19 @@ impl Start<'_> {
         local.0.0.state.advance(Event::Restored(launch.manifest.restore_phase()));
         self.add_archiver(&launch, &consensus, &local.0)?;
         Ok(Started { running, consensus, local, launch, protocol, http, url, claim })
+    }
+
+    /// Reviews the ports, if only the data directory has the peer address.
+    fn review(&self, Launch { setup, manifest, .. }: &Launch, application: &dyn Application<Replica = ()>) {
+        if self.config.node.own_address().is_none() {
+            let listener = manifest.listen.as_ref().unwrap_or(&manifest.peer);
+            let review =
+                Review { config: self.config, program: setup.program, peer: &manifest.peer, listener };
+            review
+                .run(application.exposure(), self.layout.accepts_handles)
+                .iter()
+                .for_each(|warning| tracing::warn!("{warning}"));
+        }
     }
 
     /// The log has confirmed the node and the cluster. A manifest without a checksum may still have lost a group.
@@ -149,7 +163,8 @@ impl Start<'_> {
     fn url(&self, peer: &str) -> String {
         let advertised = self.config.advertise_http.as_deref();
         let mounted = self.config.mounted_at().and(advertised).map(str::to_owned);
-        mounted.or_else(|| url(self.http, advertised, peer)).unwrap_or_default()
+        let configured = self.config.tls_http.as_ref().or(self.config.http.as_ref());
+        mounted.or_else(|| url(self.http, configured, advertised, peer)).unwrap_or_default()
     }
 
     /// Only the built-in TCP can accept handles in other processes.
@@ -280,10 +295,12 @@ impl Start<'_> {
 /// The URL of an HTTP port with these plaintext and TLS addresses, on a node with this `peer` address.
 pub(super) fn url(
     [plain, tls]: [Option<SocketAddr>; 2],
+    configured: Option<&String>,
     advertised: Option<&str>,
     peer: &str,
 ) -> Option<String> {
-    let address = advertised.map(str::to_owned).or_else(|| Some(reachable(tls.or(plain)?, peer)))?;
+    let address =
+        advertised.map(str::to_owned).or_else(|| Some(net::advertised(configured, tls.or(plain)?, peer)))?;
     Some(format!("{}://{address}", if tls.is_some() { "https" } else { "http" }))
 }
 
@@ -327,9 +344,7 @@ fn accept_clients(tcp: &Tcp, config: &Config, launch: &Launch) -> Result<Option<
     if let Some(certificates) = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require)
     {
         if config.tls_peer_name.is_none() {
-            tracing::warn!(
-                "without --tls-peer-name, any certificate from --tls-ca can act as a node, and remote handles are refused"
-            );
+            tracing::warn!("without --tls-peer-name, remote handles are refused");
             return Ok(None);
         }
         clients = certificates.secure_server(clients).map_err(Failure::usage)?;

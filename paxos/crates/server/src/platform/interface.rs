@@ -98,6 +98,11 @@ pub trait Platform: Debug + Send + Sync + RefUnwindSafe {
     /// Binds a port for clients, and returns the address that it got.
     fn listen(&self, address: &str, tls: Option<Acceptor>) -> io::Result<(Box<dyn Listener>, SocketAddr)>;
 
+    /// The address that a listener would be bound to, if that is known. Blocks.
+    fn resolve(&self, _address: &str) -> Option<SocketAddr> {
+        None
+    }
+
     /// Opens a plaintext connection to another node's HTTP port.
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>>;
 

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{SocketAddr, ToSocketAddrs as _},
     path::Path,
     time::{Duration, SystemTime},
 };
@@ -86,6 +86,10 @@ impl Platform for System {
         listener.set_nonblocking(true)?;
         let local = listener.local_addr()?;
         Ok((Box::new(Listeners::single(TcpListener::from_std(listener)?, tls)), local))
+    }
+
+    fn resolve(&self, address: &str) -> Option<SocketAddr> {
+        address.to_socket_addrs().ok()?.next()
     }
 
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>> {

@@ -71,7 +71,8 @@ fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
         return;
     }
     let mut cluster = Cluster::secure("ledger");
-    cluster.start(1, &format!("--cluster 1={}", cluster.peer(1)));
+    std::fs::write(cluster.path("monitor"), "look").unwrap();
+    cluster.start(1, &format!("--cluster 1={} --monitor-password-file monitor", cluster.peer(1)));
     let (http, login) = (cluster.http(1), "-uany:open: sesame");
     eventually("ready\n 200", || cluster.curl(&http, "/readyz", &[]));
     assert_eq!([cluster.curl(&http, "/livez", &[]), cluster.get(1, "/")], ["ok\n 200", "EUR 0 200"]);
@@ -86,6 +87,8 @@ fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
         ("-XPOST", "/admin/ledger/sql/verify", "intact"),
     ] {
         assert!(cluster.curl(&http, path, &[method, login]).contains(expected), "{path}");
+        let monitored = cluster.curl(&http, path, &[method, "-uany:look"]);
+        assert!(monitored.ends_with(if method == "-XGET" { " 200" } else { " 403" }), "{path}: {monitored}");
         for flags in [&[method][..], &[method, "-uany:open"], &[method, "-uany:"]] {
             assert!(cluster.curl(&http, path, flags).ends_with(" 401"), "{path}");
         }
@@ -100,6 +103,7 @@ fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
         1,
         "wrong password",
     );
+    cluster.ok(&format!("status --endpoints {http} --tls-ca ca.crt --password-file monitor"));
     cluster.expect(&cluster.remote("member remove 9"), 3, "see 'ledger member list'");
 }
 
