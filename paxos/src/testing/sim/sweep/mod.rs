@@ -13,6 +13,7 @@
 //! - A partition begins only at a message whose fate it changes. Beginning earlier would lose the same messages.
 //! - A fault is tried once per *situation*: the partition, and the status and the stored log of each replica. Timers
 //!   and the messages in flight are not part of it. They follow from the seed, so another seed tries other orders.
+//!   A hold is tried for each link and kind of message, and the end of a partition for each link with a `prepare`.
 //! - The seed selects a sample of the second faults with five or more nodes, with a held message, and where the witness is
 //!   node 2 instead of the last voter.
 

@@ -126,7 +126,7 @@ impl Run<'_> {
             let hold = self.held.is_none().then_some(Fault::Hold);
             branches.extend(faults_at(&self.sim.cluster, arrival).chain(hold).map(|fault| {
                 let mut hasher = situation.clone();
-                (fault, matches!(fault, Fault::Hold).then_some(arrival)).hash(&mut hasher);
+                (fault, depends_on_message(fault, arrival).then_some(arrival)).hash(&mut hasher);
                 Branch { message: self.messages, fault, situation: hasher.finish() }
             }));
             self.deliver()?;
@@ -185,6 +185,16 @@ fn faults_at(cluster: &Cluster<'_>, Arrival { from, to, .. }: Arrival) -> impl I
     let restarts =
         [from, to].into_iter().filter(|node| cluster.nodes[*node].is_running()).map(Fault::Restart);
     splits.chain(restarts)
+}
+
+/// Whether a fault is tried at each such message of a situation, instead of only at the first. A partition that ends
+/// between the copies of a `prepare` leaves the voters with different ballots.
+fn depends_on_message(fault: Fault, arrival: Arrival) -> bool {
+    match fault {
+        Fault::Hold => true,
+        Fault::Split(partition) => partition == Partition::default() && arrival.name == "prepare",
+        Fault::Restart(_) => false,
+    }
 }
 
 fn situation(cluster: &Cluster<'_>, operator: Option<&Skipping>, arrival: Arrival) -> DefaultHasher {
