@@ -270,8 +270,8 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} rejected its new TLS certificate and still uses the old one"
-          action: "The log and `kvstore status` give the reason, usually a key that does not match the certificate."
+          summary: "{{ $labels.instance }} cannot use its new TLS certificate, or its peers reject the current one"
+          action: "The log and `kvstore status` give the reason. Correct the files before any node restarts."
       - alert: KvstoreStrangers
         expr: >
           increase(paxos_refused_strangers_total{job=~"kvstore.*"}[15m]) > 0

@@ -103,6 +103,13 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within two weeks"
           action: "Replace the files. The node reloads them by itself."
+      - alert: ServiceCertificateRefused
+        expr: paxos_server_tls_certificate_refused{job="SERVICE"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its new TLS certificate, or its peers reject the current one"
+          action: "The log and `status` give the reason. Correct the files before any node restarts."
       - alert: ServiceClockWrong
         expr: abs(paxos_clock_offset_seconds{job="SERVICE"}) >= 0.5
         for: 30s

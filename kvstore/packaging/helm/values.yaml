@@ -116,6 +116,9 @@ monitoring:
   # Requires serviceMonitor.
   alerts: false
   interval: 15s
+  # A key of auth.existingSecret with a password that can only monitor. By default, Prometheus gets the administrator's.
+  # For kvstore, create the user `monitor` with it.
+  passwordKey: ""
   # The labels by which Prometheus selects both.
   labels: {}
 

@@ -14,6 +14,7 @@ MONITORING = {"monitoring.serviceMonitor": True, "monitoring.alerts": True, "tls
 # Values to reject, and what the error must name.
 INVALID = [
     ({"replicas": 0}, "replicas"),
+    ({"monitoring.passwordKey": "monitor"}, "auth.existingSecret"),
     ({"replicaCount": 3}, "replicaCount"),
     ({"membership.voters": 4}, "voters"),
     ({"program": "orders", "auth.enabled": False}, "auth.enabled"),

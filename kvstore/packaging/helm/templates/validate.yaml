@@ -22,3 +22,6 @@
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.serviceMonitor) }}
 {{- fail "monitoring.alerts requires monitoring.serviceMonitor" }}
 {{- end }}
+{{- if and .Values.monitoring.passwordKey (not .Values.auth.existingSecret) }}
+{{- fail "monitoring.passwordKey requires auth.existingSecret" }}
+{{- end }}

@@ -144,7 +144,7 @@ impl Dialer<'_> {
 pub(crate) struct Lazy {
     config: ClientConfig,
     client: OnceLock<Client>,
-    /// That of the node in which this runs, if any.
+    /// The shutdown signal of the node in which this runs, if any.
     draining: Option<Draining>,
 }
 

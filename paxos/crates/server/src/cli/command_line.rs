@@ -19,7 +19,7 @@ use crate::{
 /// The parts of a command line that depend on the program. [`main`](super::main()) calls the methods in the order in
 /// which they are listed. `flags` are always those of the innermost subcommand, and include the global ones.
 pub trait CommandLine: Sized {
-    /// That of its [`Server`].
+    /// The type parameter of its [`Server`].
     type Replica: Clone + Send + Sync + 'static;
 
     /// The program's name, version and plug-ins.

@@ -106,7 +106,7 @@ pub struct Starting {
     pub seeds: Vec<String>,
     /// The operators' port: the plaintext one, if there is one.
     pub http: Option<SocketAddr>,
-    /// That of the peer port.
+    /// The TLS settings of the peer port.
     pub security: Security,
     /// Serves handles in other processes. Use it for shards and untyped machines, and otherwise [`offer`](Self::offer).
     ///

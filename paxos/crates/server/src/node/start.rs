@@ -52,7 +52,7 @@ pub(super) struct Started {
     pub(super) protocol: Arc<dyn Protocol>,
     /// Reaches the operators' ports.
     pub(super) http: Http,
-    /// That of the operators' port.
+    /// The advertised URL of the operators' port.
     pub(super) url: String,
     pub(super) claim: Arc<Claim>,
 }

@@ -13,6 +13,9 @@ mod startup;
 mod system;
 mod transport;
 
+#[doc(hidden)]
+pub use paxos::directory::DiskSpace;
+
 pub use self::startup::{Stage, Startup};
 #[doc(hidden)]
 pub use self::{

@@ -58,5 +58,8 @@ async fn supervise<R: Clone + Send + Sync + 'static>(
         failed = &mut serving => return failed.unwrap_or(requested),
     };
     let ((), drained) = tokio::join!(node.begin_shutdown(), timeout(DRAIN_TIMEOUT, serving));
-    drained.ok().flatten().filter(|_| matches!(end, Stop::Requested(_))).unwrap_or(end)
+    match (end, drained) {
+        (Stop::Requested(_), Ok(Some(failed))) => failed,
+        (end, _) => end,
+    }
 }

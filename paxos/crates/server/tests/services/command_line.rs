@@ -71,7 +71,7 @@ fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
         return;
     }
     let mut cluster = Cluster::secure("ledger");
-    std::fs::write(cluster.path("monitor"), "look").unwrap();
+    fs::write(cluster.path("monitor"), "look").unwrap();
     cluster.start(1, &format!("--cluster 1={} --monitor-password-file monitor", cluster.peer(1)));
     let (http, login) = (cluster.http(1), "-uany:open: sesame");
     eventually("ready\n 200", || cluster.curl(&http, "/readyz", &[]));
