@@ -78,7 +78,6 @@ impl Application for Store {
         let config = &self.config;
         let mut ports = Exposure::default();
         ports.has_password = !config.server.access.password.0.is_empty();
-        ports.has_client_certificates = config.tls.client_auth;
         ports.add("--resp", config.resp.as_ref());
         ports.add("--sentinel", config.sentinel.as_ref());
         let advertised = config.advertise_tls_resp.as_ref().or(config.advertise_resp.as_ref());

@@ -184,7 +184,7 @@ fn valid_certificates_are_reloaded_without_a_restart_and_invalid_ones_are_reject
 }
 
 #[test]
-fn a_ca_is_rotated_and_each_step_out_of_order_raises_an_alarm() {
+fn a_node_adopts_only_as_much_of_a_new_ca_as_its_peer_accepts() {
     let directory = tempfile::tempdir().expect("a directory");
     let at = |name: &str| directory.path().join(name);
     let install = |node: usize, issuer: &str, trusted: &[&str]| {
@@ -207,10 +207,13 @@ fn a_ca_is_rotated_and_each_step_out_of_order_raises_an_alarm() {
     [1, 2].into_iter().for_each(|node| cluster.wait_until_it_reads(node));
     for (node, issuer, trusted, expected) in [
         (1, "new", &["old"][..], Some("not signed by a trusted CA")),
-        (1, "new", &["old", "new"], Some("cannot connect to node 2 again")),
+        (1, "new", &["old", "new"], Some("certificate is not in use: the new files fail with node 2")),
         (2, "old", &["old", "new"], None),
-        (1, "new", &["new"], Some("cannot connect to node 2 again")),
+        (1, "new", &["new"], Some("CAs are still trusted: the new files fail with node 2")),
         (2, "new", &["new"], None),
+        // All three files at once.
+        (1, "old", &["old"], Some("certificate is not in use: the new files fail with node 2")),
+        (2, "old", &["old"], None),
     ] {
         install(node, issuer, trusted);
         eventually("the alarms of node 1 are current", || {
@@ -222,10 +225,10 @@ fn a_ca_is_rotated_and_each_step_out_of_order_raises_an_alarm() {
                 Err(alarms)
             }
         });
+        cluster.kill(2);
+        cluster.start_node(2);
+        cluster.wait_until_it_reads(2);
     }
-    cluster.kill(2);
-    cluster.start_node(2);
-    cluster.wait_until_it_reads(2);
 }
 
 /// Sends a command to a plaintext or TLS endpoint and formats the reply.

@@ -93,9 +93,48 @@ impl Credentials {
     /// or dates and, [between nodes](crate::tcp::Security::tls), in its usage, name or issuer. After an error, the previous
     /// credentials stay in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
+        let Some(loaded) = self.read_changed()? else { return Ok(false) };
+        self.adopt(&self.detached(loaded));
+        Ok(true)
+    }
+
+    /// Like [`reload`](Self::reload), but returns what could be [adopted](Self::adopt): the new files, then the new
+    /// certificate with the old and the new CAs, then the old certificate with those. Empty if nothing has changed.
+    #[doc(hidden)]
+    pub fn candidates(&self) -> Result<Vec<Self>, TlsError> {
+        let Some(new) = self.read_changed()? else { return Ok(Vec::new()) };
+        let mut candidates = Vec::new();
+        if let ([old_pair @ .., old_cas], [new_pair @ .., new_cas], Some(_)) =
+            (&self.current().contents[..], &new.contents[..], &self.files.authorities)
+        {
+            let both = if old_cas.ends_with(new_cas) {
+                old_cas.clone()
+            } else {
+                [old_cas, &b"\n"[..], new_cas].concat()
+            };
+            for pair in [new_pair, old_pair] {
+                let contents = pair.iter().chain([&both]).cloned().collect();
+                candidates.push(self.detached(Loaded::new(&self.files, contents)?));
+            }
+        }
+        candidates.insert(0, self.detached(new));
+        Ok(candidates)
+    }
+
+    #[doc(hidden)]
+    pub fn adopt(&self, candidate: &Self) {
+        let loaded = candidate.current();
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = loaded;
+    }
+
+    fn detached(&self, loaded: Loaded) -> Self {
+        Self { current: Arc::new(RwLock::new(Arc::new(loaded))), ..self.clone() }
+    }
+
+    fn read_changed(&self) -> Result<Option<Loaded>, TlsError> {
         let contents = read(&self.files)?;
         if contents == self.current().contents {
-            return Ok(false);
+            return Ok(None);
         }
         let loaded = Loaded::new(&self.files, contents)?;
         let current = self.current();
@@ -105,8 +144,7 @@ impl Credentials {
             let mut met = requirements.iter().filter(|it| self.check(&current, it).is_ok());
             met.try_for_each(|it| self.check(&loaded, it))?;
         }
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
-        Ok(true)
+        Ok(Some(loaded))
     }
 
     pub(crate) fn require(&self, requirements: impl IntoIterator<Item = Requirement>) {

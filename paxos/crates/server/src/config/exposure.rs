@@ -6,13 +6,12 @@ use crate::{
     program::Program,
 };
 
-/// The ports on which an application serves clients, and how it authenticates them.
+/// The ports on which an application serves clients, and whether they need a password.
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 #[non_exhaustive]
 pub struct Exposure {
     pub has_password: bool,
-    pub has_client_certificates: bool,
     /// With their flags.
     listeners: Vec<(&'static str, String)>,
     /// The advertised or bound addresses of those with TLS.
@@ -42,10 +41,9 @@ pub(crate) struct Review<'a> {
 
 impl Review<'_> {
     /// Registers the names that a renewed certificate must keep, and returns the warnings.
-    pub(crate) fn run(&self, mut ports: Exposure, accepts_handles: bool) -> Vec<String> {
+    pub(crate) fn run(&self, mut ports: Exposure) -> Vec<String> {
         let config = self.config;
         ports.has_password |= config.password.is_some();
-        ports.has_client_certificates |= accepts_handles && config.peer_tls() == PeerTls::Require;
         ports.add("--listen", config.listen.as_ref());
         ports.add("--http", config.http.as_ref());
         ports.add_tls("--tls-listen", config.tls_listen.as_ref(), None);
@@ -85,7 +83,7 @@ impl Review<'_> {
 
     fn open_peer_port(&self, ports: &Exposure) -> Option<&'static str> {
         if self.config.peer_tls() == PeerTls::Require {
-            return (ports.has_client_certificates && self.config.tls_peer_name.is_none()).then_some(
+            return self.config.tls_peer_name.is_none().then_some(
                 "any certificate from --tls-ca, including a client's, can act as a node and read and change all data; set \
                  --tls-peer-name to a name that only the nodes' certificates have",
             );
@@ -140,7 +138,7 @@ mod tests {
                 peer: "10.0.0.1:1",
                 listener: &listener.into(),
             };
-            let warnings = review.run(Exposure::default(), true).concat();
+            let warnings = review.run(Exposure::default()).concat();
             assert!(
                 warnings.contains(expected) && warnings.is_empty() == expected.is_empty(),
                 "{listener} {tls:?}: {warnings}"

@@ -14,14 +14,12 @@ use paxos_transports::{
 };
 use tokio::net::TcpStream;
 
-use super::problems::Problems;
-
 /// Why a certificate or key file cannot be used.
 pub type CertificateError = paxos_transports::tls::TlsError;
 
 /// A certificate with its private key, and the CAs to trust. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Certificates(Credentials, Arc<Mutex<Problems>>);
+pub struct Certificates(Credentials, Arc<Mutex<Vec<String>>>);
 
 impl Certificates {
     /// Reads a certificate and its key, the CAs to trust, or both.
@@ -42,7 +40,8 @@ impl Certificates {
 }
 
 impl Certificates {
-    pub(super) fn problems(&self) -> &Mutex<Problems> {
+    /// Why the files are not in use, and why peers reject the certificate that is.
+    pub(super) fn problems(&self) -> &Mutex<Vec<String>> {
         &self.1
     }
 
@@ -56,6 +55,14 @@ impl Certificates {
         node_name: Option<String>,
     ) -> Result<ClientConfig, CertificateError> {
         config.with_tls(self.0.clone(), node_name)
+    }
+
+    pub(super) fn candidates(&self) -> Result<Vec<Self>, CertificateError> {
+        Ok(self.0.candidates()?.into_iter().map(|it| Self(it, Arc::default())).collect())
+    }
+
+    pub(super) fn adopt(&self, candidate: &Self) {
+        self.0.adopt(&candidate.0);
     }
 
     pub(crate) fn require_host(&self, host: &str) -> Result<(), CertificateError> {

@@ -5,7 +5,6 @@ mod address;
 mod certificates;
 mod listener;
 mod login;
-mod problems;
 mod secret;
 mod socket;
 mod tls;

@@ -8,8 +8,6 @@ use paxos_transports::{
 };
 use tokio::net::TcpStream;
 
-use super::problems::Problems;
-
 /// TLS is not built in.
 #[derive(Debug, thiserror::Error)]
 #[error("TLS is not built into this program; build it with the cargo feature tls")]
@@ -34,7 +32,8 @@ impl Certificates {
 }
 
 impl Certificates {
-    pub(super) fn problems(&self) -> &Mutex<Problems> {
+    /// Why the files are not in use, and why peers reject the certificate that is.
+    pub(super) fn problems(&self) -> &Mutex<Vec<String>> {
         match self.0 {}
     }
 
@@ -47,6 +46,14 @@ impl Certificates {
         _: ClientConfig,
         _: Option<String>,
     ) -> Result<ClientConfig, CertificateError> {
+        match self.0 {}
+    }
+
+    pub(super) fn candidates(&self) -> Result<Vec<Self>, CertificateError> {
+        match self.0 {}
+    }
+
+    pub(super) fn adopt(&self, _: &Self) {
         match self.0 {}
     }
 

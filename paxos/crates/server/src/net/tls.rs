@@ -12,10 +12,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::{
-    certificates::{CertificateError, Certificates},
-    problems::Problems,
-};
+use super::certificates::Certificates;
 
 /// How often the certificate files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -48,24 +45,20 @@ impl Certificates {
     /// until it is dropped. A node does this for its [`certificates`](crate::Config::certificates).
     #[doc(hidden)]
     pub async fn keep_current(&self) {
-        self.keep_current_with(|| async { Vec::new() }).await;
+        self.keep_current_with(|_| async { Ok(()) }).await;
     }
 
-    /// `probe` makes a new connection to each peer, and returns the failures of TLS. Only that shows which CAs the peers
-    /// trust, and existing links would hide a mismatch until the next restart.
-    pub(crate) async fn keep_current_with<F: Future<Output = Vec<String>>>(&self, probe: impl Fn() -> F) {
+    /// `probe` fails if a link that works now would not work with other certificates.
+    pub(crate) async fn keep_current_with<F: Future<Output = Result<(), String>>>(
+        &self,
+        probe: impl Fn(Self) -> F,
+    ) {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         let mut logged = Vec::new();
-        let mut needs_probe = false;
+        let mut refusal = None;
         loop {
-            let links = match self.defect() {
-                Some(defect) => vec![defect],
-                None if needs_probe => probe().await,
-                None => Vec::new(),
-            };
-            needs_probe = !links.is_empty();
-            self.lock_problems().links.clone_from(&links);
-            let alarms = [links, expiry_alarms(self)].concat();
+            *self.lock_problems() = refusal.into_iter().chain(self.defect()).collect();
+            let alarms = self.alarms();
             for alarm in alarms.iter().filter(|alarm| !logged.contains(*alarm)) {
                 tracing::warn!("{alarm}");
             }
@@ -74,12 +67,36 @@ impl Certificates {
                 () = sleep(RELOAD_INTERVAL) => {}
                 _ = hangup.recv() => {}
             }
-            let certificates = self.clone();
-            if let Ok(reloaded) = spawn_blocking(move || certificates.reload()).await {
-                needs_probe |= matches!(reloaded, Ok(true));
-                self.record_reload(reloaded);
+            refusal = self.renew(&probe).await.err();
+        }
+    }
+
+    /// Adopts as much of the changed files as the peers accept. The error is the alarm for the rest.
+    ///
+    /// New CAs are always added, so nodes that all get a new CA at once do not wait for each other.
+    async fn renew<F: Future<Output = Result<(), String>>>(
+        &self,
+        probe: impl Fn(Self) -> F,
+    ) -> Result<(), String> {
+        const UNUSED: &str = "the new TLS certificate is not in use";
+        let certificates = self.clone();
+        let read = spawn_blocking(move || certificates.candidates())
+            .await
+            .map_err(|why| format!("{UNUSED}: {why}"))?;
+        let candidates = read.map_err(|why| format!("{UNUSED}: {why}"))?;
+        let mut outcome = Ok(());
+        for (candidate, consequence) in
+            candidates.iter().zip(["the old TLS CAs are still trusted", UNUSED, UNUSED])
+        {
+            match probe(candidate.clone()).await {
+                Ok(()) => {
+                    self.adopt(candidate);
+                    return outcome.inspect(|()| tracing::info!("new TLS certificates are in use"));
+                }
+                Err(why) => outcome = Err(format!("{consequence}: {why}")),
             }
         }
+        outcome
     }
 
     /// Why a node with the same CAs rejects the certificate in use.
@@ -92,9 +109,8 @@ impl Certificates {
     /// Problems that need an operator's attention.
     #[doc(hidden)]
     pub fn alarms(&self) -> Vec<String> {
-        let Problems { reload, links } = self.lock_problems().clone();
-        let reload = reload.map(|error| format!("the new TLS certificate is not in use: {error}"));
-        reload.into_iter().chain(links).chain(expiry_alarms(self)).collect()
+        let problems = self.lock_problems().clone();
+        [problems, expiry_alarms(self)].concat()
     }
 
     /// Appends three gauges with these names: when the certificate expires, when the CA does, and whether a
@@ -116,32 +132,13 @@ impl Certificates {
         metric(own_expiry, help, seconds(Certificates::expiry));
         let help = "Expiry time of the CA certificate, in seconds since the Unix epoch";
         metric(ca_expiry, help, seconds(Certificates::authority_expiry));
-        let has_failed = certificates
-            .map(Self::lock_problems)
-            .is_some_and(|it| it.reload.is_some() || !it.links.is_empty());
+        let has_failed = certificates.is_some_and(|it| !it.lock_problems().is_empty());
         let help = "1 while a changed TLS certificate cannot be used, or the one in use fails between nodes";
         metric(refused, help, Some(has_failed.into()));
     }
 
-    fn lock_problems(&self) -> MutexGuard<'_, Problems> {
+    fn lock_problems(&self) -> MutexGuard<'_, Vec<String>> {
         self.problems().lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn record_reload(&self, reloaded: Result<bool, CertificateError>) {
-        let reload_error = &mut self.lock_problems().reload;
-        match reloaded.map_err(|error| error.to_string()) {
-            Ok(is_new) => {
-                if is_new {
-                    tracing::info!("new TLS certificates are in use");
-                }
-                *reload_error = None;
-            }
-            Err(error) if reload_error.as_ref() == Some(&error) => {}
-            Err(error) => {
-                tracing::warn!("the new TLS certificate is not in use, keeping the old one: {error}");
-                *reload_error = Some(error);
-            }
-        }
     }
 }
 

@@ -75,7 +75,7 @@ impl Definition<()> {
         if let Some(peer) = config.node.own_address() {
             let review =
                 Review { config, program, peer, listener: config.node.peer.as_ref().unwrap_or(peer) };
-            warnings.extend(review.run(self.application.exposure(), layout.accepts_handles));
+            warnings.extend(review.run(self.application.exposure()));
         }
         Ok(warnings)
     }

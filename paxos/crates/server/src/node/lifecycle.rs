@@ -200,6 +200,7 @@ impl Node<()> {
 
         node.spawn_membership(MembershipTask::new(launch, node.instance.local.clone(), protocol));
         let (instance, data_groups) = (Arc::clone(&node.instance), layout.data_groups(manifest.groups));
+        let config = config.clone();
         node.background.spawn(async move {
             let Instance { local, running, .. } = &*instance;
             tokio::join!(
@@ -207,7 +208,7 @@ impl Node<()> {
                 self_check::run(local, &setup, &layout),
                 sharding::create_shards(local, &**running, &setup, &manifest),
                 monitor::run(local, &**running, &setup, &data_groups),
-                renewal::run(local),
+                renewal::run(local, &config),
                 local.log_warnings(&**running),
             );
         });

@@ -121,10 +121,7 @@ impl Start<'_> {
             let listener = manifest.listen.as_ref().unwrap_or(&manifest.peer);
             let review =
                 Review { config: self.config, program: setup.program, peer: &manifest.peer, listener };
-            review
-                .run(application.exposure(), self.layout.accepts_handles)
-                .iter()
-                .for_each(|warning| tracing::warn!("{warning}"));
+            review.run(application.exposure()).iter().for_each(|warning| tracing::warn!("{warning}"));
         }
     }
 
