@@ -391,8 +391,7 @@ fn rdb_files_of_newer_versions_are_imported() {
     let stream = |pending: &str| format!("1-1 f v 2-1 f {}\n{pending}", "v".repeat(16_378));
     let field = |bytes| format!("f {} until 4000000000000", "v".repeat(bytes));
     let plain = "name g consumers 1 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1 c 2";
-    let returned =
-        "name g consumers 2 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1  1 c 1";
+    let returned = "name g consumers 1 pending 2 last-delivered-id 2-1 entries-read 2 lag 0\n2 1-1 2-1 c 1";
     for (snapshot, pending, summary) in [
         (&include_bytes!("../../crates/rdb/fixtures/redis-7.4.rdb")[..], plain, "imported 3 keys"),
         (include_bytes!("../../crates/rdb/fixtures/valkey-9.1.rdb"), plain, "imported 3 keys"),

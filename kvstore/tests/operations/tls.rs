@@ -226,6 +226,7 @@ fn a_node_adopts_only_as_much_of_a_new_ca_as_its_peer_accepts() {
             }
         });
         cluster.kill(2);
+        signal(cluster.pid(1), "-HUP");
         cluster.start_node(2);
         cluster.wait_until_it_reads(2);
     }

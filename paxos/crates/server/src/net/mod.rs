@@ -21,7 +21,7 @@ pub use self::{
 };
 pub(crate) use self::{
     address::{has_name, is_url},
-    tls::CERTIFICATE_METRICS,
+    tls::{CERTIFICATE_METRICS, FailedProbe},
 };
 pub use self::{
     certificates::{CertificateError, Certificates},

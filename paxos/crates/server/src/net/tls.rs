@@ -1,11 +1,16 @@
 //! The TLS state of a running node: certificate reloading, alarms and metrics.
 
 use std::{
+    collections::BTreeSet,
+    io,
     sync::{MutexGuard, PoisonError},
     time::{Duration, SystemTime},
 };
 
-use paxos::metrics::{Exposition, Kind};
+use paxos::{
+    NodeId,
+    metrics::{Exposition, Kind},
+};
 use tokio::{
     signal::unix::{SignalKind, signal},
     task::spawn_blocking,
@@ -40,22 +45,31 @@ pub(crate) const CERTIFICATE_METRICS: [&str; 3] = [
     "paxos_server_tls_certificate_refused",
 ];
 
+/// A peer that could not be reached with new certificates.
+pub(crate) struct FailedProbe {
+    pub(crate) node: NodeId,
+    pub(crate) error: io::Error,
+    /// If false, the peer may just be down.
+    pub(crate) accepts_current: bool,
+}
+
 impl Certificates {
     /// Reloads the files when they change, and immediately on `SIGHUP`, and logs when they are about to expire. Runs
     /// until it is dropped. A node does this for its [`certificates`](crate::Config::certificates).
     #[doc(hidden)]
     pub async fn keep_current(&self) {
-        self.keep_current_with(|_| async { Ok(()) }).await;
+        self.keep_current_with(|_| async { Vec::new() }).await;
     }
 
-    /// `probe` fails if a link that works now would not work with other certificates.
-    pub(crate) async fn keep_current_with<F: Future<Output = Result<(), String>>>(
+    /// `probe` connects to each peer with the given certificates.
+    pub(crate) async fn keep_current_with<F: Future<Output = Vec<FailedProbe>>>(
         &self,
         probe: impl Fn(Self) -> F,
     ) {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         let mut logged = Vec::new();
         let mut refusal = None;
+        let mut objectors = BTreeSet::new();
         loop {
             *self.lock_problems() = refusal.into_iter().chain(self.defect()).collect();
             let alarms = self.alarms();
@@ -67,16 +81,21 @@ impl Certificates {
                 () = sleep(RELOAD_INTERVAL) => {}
                 _ = hangup.recv() => {}
             }
-            refusal = self.renew(&probe).await.err();
+            refusal = self.renew(&probe, &mut objectors).await.err();
+            if refusal.is_none() || self.defect().is_some() {
+                objectors.clear();
+            }
         }
     }
 
     /// Adopts as much of the changed files as the peers accept. The error is the alarm for the rest.
     ///
-    /// New CAs are always added, so nodes that all get a new CA at once do not wait for each other.
-    async fn renew<F: Future<Output = Result<(), String>>>(
+    /// New CAs are always added, so nodes that all get a new CA at once do not wait for each other. The
+    /// `objectors` have rejected these files before, and do not consent by being down.
+    async fn renew<F: Future<Output = Vec<FailedProbe>>>(
         &self,
         probe: impl Fn(Self) -> F,
+        objectors: &mut BTreeSet<NodeId>,
     ) -> Result<(), String> {
         const UNUSED: &str = "the new TLS certificate is not in use";
         let certificates = self.clone();
@@ -84,18 +103,21 @@ impl Certificates {
             .await
             .map_err(|why| format!("{UNUSED}: {why}"))?;
         let candidates = read.map_err(|why| format!("{UNUSED}: {why}"))?;
+        let Some(fallback) = candidates.last() else { return Ok(()) };
         let mut outcome = Ok(());
-        for (candidate, consequence) in
-            candidates.iter().zip(["the old TLS CAs are still trusted", UNUSED, UNUSED])
-        {
-            match probe(candidate.clone()).await {
-                Ok(()) => {
-                    self.adopt(candidate);
-                    return outcome.inspect(|()| tracing::info!("new TLS certificates are in use"));
-                }
-                Err(why) => outcome = Err(format!("{consequence}: {why}")),
-            }
+        for (candidate, consequence) in candidates.iter().zip(["the old TLS CAs are still trusted", UNUSED]) {
+            let failed = probe(candidate.clone()).await;
+            objectors.extend(failed.iter().filter(|it| it.accepts_current).map(|it| it.node));
+            let Some(FailedProbe { node, error, .. }) = failed.iter().find(|it| objectors.contains(&it.node))
+            else {
+                self.adopt(candidate);
+                return outcome.inspect(|()| tracing::info!("new TLS certificates are in use"));
+            };
+            outcome = Err(format!(
+                "{consequence}: the new files fail with node {node} ({error}); update that node's files before this one restarts"
+            ));
         }
+        self.adopt(fallback);
         outcome
     }
 
