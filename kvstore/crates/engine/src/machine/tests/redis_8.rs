@@ -69,6 +69,8 @@ fn expired_idempotent_ids_are_removed_without_another_write() {
         replica.now += 50_000;
         replica.ask("XADD x IDMP late one MAXLEN 0 * a 1");
         let mut replica = replica.restored();
+        let revision = |replica: &Replica| replica.machine.store().get(0, b"x").unwrap().revision();
+        let before = revision(&replica);
         for left in [1, 0] {
             replica.now = replica.machine.store().next_expiry().unwrap() + 1;
             while replica.machine.store().next_expiry().is_some_and(|due| due < replica.now) {
@@ -78,6 +80,7 @@ fn expired_idempotent_ids_are_removed_without_another_write() {
         }
         assert_eq!(replica.machine.store().next_expiry(), None);
         assert!(replica.machine.store().totals().bytes < 100);
+        assert_eq!(revision(&replica), before);
     }
 }
 

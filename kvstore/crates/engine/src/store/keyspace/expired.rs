@@ -36,7 +36,7 @@ impl Keyspace {
             }
             let key = due.next().unwrap_or_default();
             let left = limit - expired.count - expired.messages;
-            match (left > 0).then(|| self.get(&key).map(Record::kind)) {
+            match (left > 0).then(|| self.get(&key).map(|it| (it.kind(), it.revision()))) {
                 None => {}
                 Some(None) => {
                     self.unlink(&key);
@@ -44,10 +44,13 @@ impl Keyspace {
                     expired.keys.push(key);
                     continue;
                 }
-                Some(Some(kind @ Kind::Stream)) => {
+                Some(Some((kind @ Kind::Stream, revision))) => {
+                    // No client can see this change, so it must not fail a `WATCH` or a comparison of revisions.
+                    let current = std::mem::replace(&mut self.revision, revision);
                     expired.messages += self.modify(&key, kind, |tables| remove_fields(kind, tables, left));
+                    self.revision = current;
                 }
-                Some(Some(kind)) => {
+                Some(Some((kind, _))) => {
                     expired.count += self.modify(&key, kind, |tables| remove_fields(kind, tables, left));
                     expired.hashes.push(key.clone());
                 }
