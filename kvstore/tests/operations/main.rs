@@ -18,6 +18,6 @@ mod monitoring;
 mod released_api;
 mod resources;
 mod startup;
-#[cfg(feature = "tls")]
 mod strangers;
+#[cfg(feature = "tls")]
 mod tls;
