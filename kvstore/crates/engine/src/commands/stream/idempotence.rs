@@ -6,7 +6,7 @@ use super::shared::exact_id;
 use crate::{
     commands::prelude::*,
     types::{
-        encode_fields,
+        Id, encode_fields,
         producers::{Message, Producers, ProducersMut, Settings},
     },
 };
@@ -111,7 +111,7 @@ fn xidmprecord(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
         return Err(invalid(format!("{what} ID must be non-empty")));
     }
     let stream = ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?;
-    if !stream.contains(id) && !is_replicated(ctx) {
+    if id == Id::MIN || (!stream.contains(id) && !is_replicated(ctx)) {
         return Err(invalid("No such message in stream"));
     }
     let (message, producers) =
