@@ -77,7 +77,7 @@ impl Contacts {
         (node, storage): (NodeId, StorageId),
         beat: Beat,
         now: Time,
-        is_listed: impl FnOnce() -> bool,
+        is_listed: impl Fn() -> bool,
     ) -> Heard {
         let is_echo = beat.echo.is_some_and(|echo| echo.incarnation == self.incarnation);
         let is_newly_reached = self.is_on && is_echo && !self.is_reached(node, storage);
@@ -85,8 +85,11 @@ impl Contacts {
             insert_bounded(&mut self.reached, node, storage);
             self.strangers.retain(|_, seen| seen.sighting != Sighting { node, storage, foreign: None });
         }
-        let is_peer = self.is_peer((node, storage), now, is_listed);
-        let echo = ((is_newly_reached || !is_peer) && !self.is_foreign(node, storage, now)).then(|| {
+        let is_peer = self.is_peer((node, storage), now, &is_listed);
+        // Only members get regular beats. Any other node needs a reply to reach this one, also after its restart.
+        let awaits_echo = self.is_on && !is_echo && !is_listed();
+        let is_reply_due = is_newly_reached || !is_peer || awaits_echo;
+        let echo = (is_reply_due && !self.is_foreign(node, storage, now)).then(|| {
             let echo = Echo { incarnation: beat.incarnation, sent_micros: beat.sent_micros, held_micros: 0 };
             Beat { incarnation: self.incarnation, sent_micros: micros(now), echo: Some(echo) }
         });

@@ -192,6 +192,28 @@ fn a_disk_is_a_peer_if_it_echoes_this_incarnation_and_is_not_in_a_foreign_group(
 }
 
 #[test]
+fn one_beat_makes_unlisted_nodes_reach_each_other_after_any_restarts() {
+    let disks = [(NodeId(1), StorageId(10)), (NodeId(2), StorageId(20))];
+    let start = |incarnation| Contacts::new(&Config::default(), Incarnation(incarnation));
+    let mut incarnations = [1, 100];
+    let mut nodes = incarnations.map(start);
+    for restarted in [&[][..], &[0], &[1], &[0, 1], &[]] {
+        for &node in restarted {
+            incarnations[node] += 1;
+            nodes[node] = start(incarnations[node]);
+        }
+        // Only the first node monitors the other, as a former member does.
+        let mut in_flight = Some(Beat { incarnation: Incarnation(incarnations[0]), sent_micros: 0, echo: None });
+        for to in [1, 0, 1, 0] {
+            in_flight = in_flight.and_then(|beat| nodes[to].heard(disks[1 - to], beat, at(0), || false).echo);
+        }
+        assert_eq!(in_flight, None, "the replies must end");
+        assert!(nodes[0].is_peer(disks[1], at(0), || false), "after restarting {restarted:?}");
+        assert!(nodes[1].is_peer(disks[0], at(0), || false), "after restarting {restarted:?}");
+    }
+}
+
+#[test]
 fn an_unreached_node_is_reported_once_and_only_if_it_stays_unreached() {
     let (mut contacts, node, storage) =
         (Contacts::new(&Config::default(), Incarnation(5)), NodeId(2), StorageId(20));
