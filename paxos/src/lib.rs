@@ -158,6 +158,7 @@ pub mod router;
 pub mod service;
 #[cfg(feature = "std")]
 pub mod sessions;
+mod splitmix;
 #[cfg(feature = "std")]
 mod state_machine;
 #[cfg(feature = "std")]

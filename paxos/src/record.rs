@@ -146,14 +146,9 @@ impl Digest {
 
 /// Mixes a key and a checksum into 64 bits, so that different sets have different sums. Applies the
 /// SplitMix64 finalizer twice.
-const fn mix(key: u64, checksum: u32) -> u64 {
-    const fn scramble(mut bits: u64) -> u64 {
-        bits = bits.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
-    }
-    scramble(scramble(key) ^ checksum as u64)
+const fn mix(mut key: u64, checksum: u32) -> u64 {
+    let mut state = crate::splitmix::next(&mut key) ^ checksum as u64;
+    crate::splitmix::next(&mut state)
 }
 
 /// The checksum stored in a record, without verifying it. Returns `None` if the record is too short.

@@ -49,7 +49,7 @@ impl Behavior {
         Self(PROBES.map(|(.., results)| hash(results)))
     }
 
-    /// That of the SQLite in this program.
+    /// The behavior of the SQLite in this program.
     pub(super) async fn own() -> sqlx::Result<Self> {
         static OWN: OnceLock<Behavior> = OnceLock::new();
         if let Some(own) = OWN.get() {
@@ -65,7 +65,7 @@ impl Behavior {
         connection.close().await.map(|()| *OWN.get_or_init(|| Self(hashes)))
     }
 
-    /// That of the group. `None` while the database is empty.
+    /// The behavior that the group has recorded. `None` while the database is empty.
     pub(super) async fn stored(connection: &mut SqliteConnection) -> sqlx::Result<Option<Self>> {
         let read = sqlx::query_as(
             "SELECT (SELECT format FROM paxos_state ORDER BY rowid LIMIT 1 OFFSET 1),

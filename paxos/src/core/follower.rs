@@ -132,22 +132,13 @@ impl Base {
     }
 }
 
-/// A seeded PRNG, which keeps the replica deterministic. The algorithm is SplitMix64 (Steele, Lea and Flood,
-/// *Fast Splittable Pseudorandom Number Generators*, 2014).
+/// A seeded PRNG, which keeps the replica deterministic.
 #[derive(Clone, Debug, Hash)]
 struct Rng(u64);
 
 impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
     /// A random duration in `0..limit`.
     fn up_to(&mut self, limit: Duration) -> Duration {
-        Duration::from_nanos(self.next() % nanos(limit).max(1))
+        Duration::from_nanos(crate::splitmix::next(&mut self.0) % nanos(limit).max(1))
     }
 }

@@ -203,7 +203,8 @@ fn one_beat_makes_unlisted_nodes_reach_each_other_after_any_restarts() {
             nodes[node] = start(incarnations[node]);
         }
         // Only the first node monitors the other, as a former member does.
-        let mut in_flight = Some(Beat { incarnation: Incarnation(incarnations[0]), sent_micros: 0, echo: None });
+        let mut in_flight =
+            Some(Beat { incarnation: Incarnation(incarnations[0]), sent_micros: 0, echo: None });
         for to in [1, 0, 1, 0] {
             in_flight = in_flight.and_then(|beat| nodes[to].heard(disks[1 - to], beat, at(0), || false).echo);
         }

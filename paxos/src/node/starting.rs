@@ -83,7 +83,7 @@ const SMALL_SNAPSHOT_BYTES: u64 = 64 << 20;
 /// The maximum number of pending administrative requests per group.
 const MAX_RESPONDERS: usize = 1_024;
 
-/// A future that is compiled once, in this crate. That of an `async fn` is compiled in each crate that awaits it.
+/// A future that is compiled once, in this crate. An `async fn` is compiled in each crate that awaits it.
 type Compiled<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The slot of the newest intact snapshot, or zero.

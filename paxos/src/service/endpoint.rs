@@ -45,7 +45,7 @@ pub trait Endpoint: Send + Sync + 'static {
 /// What a watch has seen. The nodes keep nothing between its requests.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Cursor {
-    /// That of the replica which has answered, or 0.
+    /// The epoch of the replica that has answered, or 0.
     pub(super) epoch: u64,
     /// How many runs that replica had applied at least, and the hash of its answer. `None` for another query.
     pub(super) seen: Option<(u64, u64)>,

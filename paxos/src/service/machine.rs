@@ -22,13 +22,14 @@ use super::{
     idempotency::{Admission, FrozenKeys, Keyed, Keys},
     published::Published,
     reader::WithClock,
-    state::{State, mix},
+    state::State,
 };
 use crate::{
     forward_state_machine,
     interpreter::Interpreter,
     poison::scope,
     sessions::Sessions,
+    splitmix::mix,
     state_machine::{
         Chosen, DigestSource, Digests, MachineError, ParallelReader, Persistent, Provenance, QueryError,
         SnapshotSource, StateMachine,
@@ -338,7 +339,7 @@ impl SnapshotSource for Frozen {
     }
 }
 
-/// That of the state and the keys, and that of the sessions.
+/// The digest of the state and the keys, and the source of the sessions' digest.
 struct FrozenDigest(u64, Box<dyn DigestSource>);
 
 impl DigestSource for FrozenDigest {

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     planted::{self, Bug},
     sessions::Command,
+    splitmix::mix,
     state_machine::{ApplyCommand, MachineError},
     typed::context::{Stamp, TOKENS_PER_MILLISECOND},
     types::Ballot,
@@ -46,7 +47,7 @@ pub(crate) struct State {
 /// and a service can begin to use it only with a new version.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Continuity {
-    /// That of the latest command.
+    /// The fencing token of the latest command.
     token: u64,
     since_ms: u64,
     /// At most the time.
@@ -223,11 +224,4 @@ fn supported(version: u32, own: u32) -> Result<u32, MachineError> {
         )));
     }
     Ok(version)
-}
-
-/// The finalizer of SplitMix64. It maps zero to zero.
-pub(super) const fn mix(mut bits: u64) -> u64 {
-    bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ bits >> 31
 }

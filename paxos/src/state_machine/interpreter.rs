@@ -20,7 +20,7 @@ const PREFIX: &[u8] = b"\xffinterpreter";
 /// The machine stores this atomically with its state, and in its snapshots. It differs between replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// That of the group, if it is known.
+    /// The group's version, if it is known.
     pub(crate) version: Option<u32>,
     /// The slot of the last `Switch`, and the machine's digest there.
     pub(crate) term: Slot,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use paxos::{ProposeError, node::Config};
+use paxos::{ProposeError, node::Config, testing::sim::Random};
 use paxos_testkit::search;
 
 use crate::{
@@ -24,7 +24,7 @@ async fn storm(seed: u64) -> u64 {
         0 => Cluster::start_with(config).await,
         _ => Cluster::start_with_snapshots(config).await,
     };
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let mut open = Vec::new();
     for round in 0..30 {
         for node in cluster.nodes.keys() {
@@ -92,17 +92,6 @@ async fn storm(seed: u64) -> u64 {
     }
     let groups = (1..=3).map(|node| cluster.group(node));
     groups.map(|group| group.metrics().snapshot_install_duration.snapshot().count).sum()
-}
-
-/// A small random number generator (SplitMix64).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        ((mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb) >> 33) % bound
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ pub(crate) struct Journal<const RELEASE: u32> {
     executed: u64,
     lease: Option<SystemTime>,
     sealed: u64,
-    /// That of the last command.
+    /// The uptime at the last command.
     uptime_ms: u64,
     seal_at: Option<SystemTime>,
     purge_at: Option<SystemTime>,

@@ -1,6 +1,5 @@
 //! The state of the specification during a run, and the first step that it has not allowed.
 
-use core::hash::{BuildHasherDefault, Hash, Hasher};
 use std::{
     collections::{BTreeMap, HashMap},
     format,
@@ -97,39 +96,10 @@ impl StepCounts {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Cell(Key);
-
-impl Hash for Cell {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let [first, second, third, fourth] = self.0;
-        hasher.write_u64(first ^ second.rotate_left(13) ^ third.rotate_left(21) ^ fourth.rotate_left(41));
-    }
-}
-
-/// The default hasher would take most of a run's time.
-#[derive(Default)]
-struct Multiplier(u64);
-
-impl Hasher for Multiplier {
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
-    }
-
-    fn write_u64(&mut self, value: u64) {
-        let product = u128::from(self.0 ^ value) * 0x9e37_79b9_7f4a_7c15;
-        self.0 = product as u64 ^ (product >> 64) as u64;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
 #[derive(Debug)]
 struct Sparse {
-    /// The cells that are not zero.
-    tables: Vec<HashMap<Cell, u64, BuildHasherDefault<Multiplier>>>,
+    /// The cells that are not zero. The default hasher would take most of a run's time.
+    tables: Vec<HashMap<Key, u64, foldhash::fast::FixedState>>,
     /// By sort. Conditions quantify only over voters, and over ballots that have had a grant.
     elements: Vec<Vec<u64>>,
 }
@@ -145,19 +115,19 @@ impl Sparse {
 
 impl State for Sparse {
     fn get(&self, table: usize, key: &Key) -> u64 {
-        self.tables[table].get(&Cell(*key)).copied().unwrap_or(0)
+        self.tables[table].get(key).copied().unwrap_or(0)
     }
 
     fn set(&mut self, table: usize, key: &Key, value: u64) {
         if value == 0 {
-            self.tables[table].remove(&Cell(*key));
+            self.tables[table].remove(key);
         } else {
-            self.tables[table].insert(Cell(*key), value);
+            self.tables[table].insert(*key, value);
         }
     }
 
     fn clear(&mut self, table: usize, first: u64) {
-        self.tables[table].retain(|cell, _| cell.0[0] != first);
+        self.tables[table].retain(|cell, _| cell[0] != first);
     }
 
     fn elements(&self, sort: usize) -> &[u64] {
@@ -207,7 +177,7 @@ impl Behavior {
 
     /// The cells that are not zero, in no particular order.
     pub(super) fn keys(&self, table: Table) -> Vec<Key> {
-        self.state.tables[table.index()].keys().map(|cell| cell.0).collect()
+        self.state.tables[table.index()].keys().copied().collect()
     }
 
     fn objection(&self, action: Action, arguments: &[u64]) -> Option<usize> {
@@ -317,8 +287,8 @@ impl Behavior {
         if new != old {
             let cells =
                 SPECIFICATION.actions[Action::ReplaceDisk.index()].effects.iter().flat_map(|effect| {
-                    let own = self.state.tables[effect.table].iter().filter(|(cell, _)| cell.0[0] == node);
-                    own.map(|(cell, value)| (effect.table, cell.0, *value))
+                    let own = self.state.tables[effect.table].iter().filter(|(cell, _)| cell[0] == node);
+                    own.map(|(cell, value)| (effect.table, *cell, *value))
                 });
             self.unmounted.insert((node, old), cells.collect());
             self.apply(Action::ReplaceDisk, &[node, new]);
