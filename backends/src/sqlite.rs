@@ -335,7 +335,8 @@ impl Engine for SqliteEngine {
         let modified = extent.changes * PAGES_OF_ROW * PAGE_BYTES;
         require(&self.path, 2 * (filled + modified) + self.max_wal_bytes).or_else(|_| {
             // No commit modifies more pages than there are. New rows fill at least a quarter of theirs.
-            let (wal, added) = (size(&self.wal).min(self.max_wal_bytes), filled + modified.min(3 * filled));
+            let wal = size(&self.wal).min(self.max_wal_bytes);
+            let added = filled + modified.min(3 * filled);
             require(&self.path, 2 * added + modified.min(size(&self.path) + wal) + wal)
         })
     }
@@ -376,7 +377,8 @@ impl Engine for SqliteEngine {
         let mut found = BTreeMap::new();
         // Slots above `i64::MAX` are negative in SQLite, so a query must not span that boundary.
         for run in slots.chunk_by(|one, next| one.0.cast_signed() < next.0.cast_signed()) {
-            let (first, last) = (run[0].0.cast_signed(), run[run.len() - 1].0.cast_signed());
+            let first = run[0].0.cast_signed();
+            let last = run[run.len() - 1].0.cast_signed();
             let statement = "SELECT slot, record FROM records WHERE grp = ? AND slot BETWEEN ? AND ?";
             let rows = sqlx::query(statement)
                 .bind(i64::from(group.0))
@@ -405,7 +407,8 @@ impl Engine for SqliteEngine {
     async fn reclaim_space(&mut self) -> Result<bool, StorageError> {
         const FREE_PAGES: &str = "PRAGMA freelist_count";
         // Vacuuming writes each page that it moves to the WAL first, with its parent and the pointer map.
-        let (before, pages) = (self.number(FREE_PAGES).await?, self.max_wal_bytes / PAGE_BYTES / 4);
+        let before = self.number(FREE_PAGES).await?;
+        let pages = self.max_wal_bytes / PAGE_BYTES / 4;
         if before == 0 || require(&self.path, self.max_wal_bytes).is_err() {
             return Ok(false);
         }

@@ -33,7 +33,8 @@ async fn latency(service: &Service<Coordinator>) {
     for handle in
         service.replicas.iter().map(paxos::service::Replica::handle).chain([service.connect().await])
     {
-        let (mut watch, sender) = (handle.watch(&"watched".into()), sender.clone());
+        let mut watch = handle.watch(&"watched".into());
+        let sender = sender.clone();
         watch.next().await.expect("the first answer");
         watchers
             .spawn(async move { while watch.next().await.is_ok() && sender.send(Instant::now()).is_ok() {} });
@@ -42,7 +43,8 @@ async fn latency(service: &Service<Coordinator>) {
     for _ in 0..2_000 {
         sleep(Duration::from_millis(2)).await;
         call(&service.leader.handle(), put("watched".into(), None)).await;
-        let (acknowledged, mut longest) = (Instant::now(), Duration::ZERO);
+        let acknowledged = Instant::now();
+        let mut longest = Duration::ZERO;
         for _ in 0..watchers.len() {
             longest =
                 longest.max(seen.recv().await.expect("a sender").saturating_duration_since(acknowledged));
@@ -94,7 +96,8 @@ async fn idle_watches(
 }
 
 async fn expiry(service: &Service<Coordinator>) {
-    let (handle, leader) = (service.leader.handle(), service.leader.group().leader());
+    let handle = service.leader.handle();
+    let leader = service.leader.group().leader();
     let due = Instant::now() + Duration::from_secs(10);
     let lock = |(caller, handle)| async move {
         for key in 0..LEASES / 500 {

@@ -103,8 +103,8 @@ async fn untyped_leader(service: &Service<Sum>) -> Group {
 }
 
 fn nodes(criterion: &mut Criterion) {
-    let (runtime, directory) =
-        (runtime(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+    let runtime = runtime();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let [memory, durable] =
         [None, Some(directory.path())].map(|it| runtime.block_on(Service::<Sum>::start(it)));
     let theirs = openraft::Cluster::start();
@@ -197,7 +197,8 @@ fn compare(subjects: &[(&str, Subject<'_>)], callers: u64, requests: u64) {
     let best = variants.max_by_key(|index| median(&|round| round[*index]) as u64).unwrap_or(0);
     println!();
     for (index, (name, _)) in subjects.iter().enumerate() {
-        let (rate, ratio) = (median(&|round| round[index]), median(&|round| round[index] / round[best]));
+        let rate = median(&|round| round[index]);
+        let ratio = median(&|round| round[index] / round[best]);
         println!("{callers:>5} callers  {name:<34} {rate:>9.0} per second  {ratio:>5.2}x");
     }
 }
@@ -236,8 +237,8 @@ impl<M: Map> TypedStateMachine for Store<M> {
 
 /// The longest call while the leader saves a snapshot of [`KEYS`] keys.
 fn longest_call<M: Map>(criterion: &mut Criterion, name: &str) {
-    let (runtime, directory) =
-        (runtime(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+    let runtime = runtime();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let set = |service: &Service<Store<M>>, keys: std::ops::Range<u64>| {
         let pairs = keys.map(|key| (format!("key:{key:012}"), format!("{key:0100}"))).collect();
         let began = Instant::now();
@@ -250,7 +251,8 @@ fn longest_call<M: Map>(criterion: &mut Criterion, name: &str) {
         service
     });
     let during_snapshot = |_| {
-        let (group, mut longest) = (service.leader.group().clone(), Duration::ZERO);
+        let group = service.leader.group().clone();
+        let mut longest = Duration::ZERO;
         let saving = runtime.spawn(async move { group.save_snapshot().await });
         while !saving.is_finished() {
             let first = fastrand::u64(..KEYS - 100);

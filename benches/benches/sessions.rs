@@ -94,7 +94,8 @@ fn sessions(count: u64) -> (Sessions<Nothing>, Vec<SessionId>) {
             id: ProposalId::default(),
             payload: open.encode(),
         }];
-        let (upto, mut replies) = (Slot(slot), Vec::new());
+        let upto = Slot(slot);
+        let mut replies = Vec::new();
         machine.apply(Chosen { upto, commands }, &mut replies).expect("sessions are opened");
         SessionId(1_000_000 + slot - 1)
     });

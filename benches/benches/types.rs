@@ -106,7 +106,8 @@ fn long_work(criterion: &mut Criterion) {
             bencher.iter_batched_ref(|| filled(ranked, members), run, BatchSize::PerIteration);
         });
     }
-    let (mut machine, mut snapshot) = (filled(key, MEMBERS), Vec::new());
+    let mut machine = filled(key, MEMBERS);
+    let mut snapshot = Vec::new();
     let save = |machine: &Machine, to: &mut Vec<u8>| {
         to.clear();
         machine.snapshot().expect("a snapshot begins").write_to(to).expect("memory accepts the bytes");

@@ -52,8 +52,10 @@ pub struct Service<S> {
 impl<S: TypedStateMachine + Default> Service<S> {
     /// With a `directory`, the nodes use the WAL and TCP. Without one, they use only memory.
     pub async fn start(directory: Option<&Path>) -> Self {
-        let (network, mut nodes, mut members, mut servers) =
-            (Network::new(), Vec::new(), Vec::new(), Vec::new());
+        let network = Network::new();
+        let mut nodes = Vec::new();
+        let mut members = Vec::new();
+        let mut servers = Vec::new();
         for id in [1, 2, 3].map(NodeId) {
             let owner = Owner { cluster: ClusterId::from_name("service"), node: id };
             let node = if let Some(directory) = directory.map(|all| all.join(id.to_string())) {
@@ -76,7 +78,8 @@ impl<S: TypedStateMachine + Default> Service<S> {
             };
             nodes.push(node.expect("the node starts"));
         }
-        let (members, mut replicas) = (Membership::new(members), Vec::new());
+        let members = Membership::new(members);
+        let mut replicas = Vec::new();
         for node in &nodes {
             let replica =
                 Replica::start(node, GROUP, Origin::Members(members.clone()), Machine::new(S::default()));

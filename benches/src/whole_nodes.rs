@@ -34,7 +34,8 @@ impl WholeNodes {
 
     /// Each of `clients` clients reads once.
     pub(crate) fn read(&self, read: Read, clients: u64) {
-        let (leader, query) = (&self.leaders[0], Bytes::from_static(b"sixteen byte key"));
+        let leader = &self.leaders[0];
+        let query = Bytes::from_static(b"sixteen byte key");
         self.runtime.block_on(async {
             let waiting = (0..clients).filter(|_| leader.try_query(read, &query).is_none());
             for answer in waiting.map(|_| leader.query(read, query.clone())).collect::<Vec<_>>() {
@@ -55,7 +56,9 @@ impl WholeNodes {
 }
 
 async fn start_nodes(groups: u32) -> (Vec<Group>, Vec<Node>) {
-    let (network, ids, mut nodes) = (Network::new(), [1, 2, 3].map(NodeId), Vec::new());
+    let network = Network::new();
+    let ids = [1, 2, 3].map(NodeId);
+    let mut nodes = Vec::new();
     let members = Membership::new(ids.map(|id| Member::voter(id, "in this process")));
     let mut config = Config { storage_thread: false, seed: Some(1), ..Config::default() };
     config.replica.lease = Some(Lease { duration: Duration::from_millis(400), max_drift_permille: 10 });

@@ -46,7 +46,8 @@ fn a_batch_costs_one_round_of_messages_and_writes() {
         let before = batch(WARM_UP);
         let after = batch(RUNS);
         let per_batch = |after: u64, before: u64| (after - before) as f64 / RUNS as f64;
-        let (messages, writes) = (per_batch(after.0, before.0), per_batch(after.1, before.1));
+        let messages = per_batch(after.0, before.0);
+        let writes = per_batch(after.1, before.1);
         println!("{window} commands: {messages:.2} messages, {writes:.2} writes");
         assert!(messages <= 2.1 && writes <= 2.1, "{window}: {messages} messages, {writes} writes");
     }

@@ -131,7 +131,8 @@ async fn idle(groups: u32, time: Duration) -> Result<(), Box<dyn Error>> {
     // Let the one-time work after the elections finish.
     tokio::time::sleep(Duration::from_secs(3)).await;
 
-    let (cpu, began) = (cpu_ticks(), Instant::now());
+    let cpu = cpu_ticks();
+    let began = Instant::now();
     tokio::time::sleep(time).await;
     if let (Some(before), Some(after)) = (cpu, cpu_ticks()) {
         // The kernel counts in hundredths of a second, so ticks per second are a percentage.

@@ -47,7 +47,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let network = Network::new();
     let members = Membership::new([1, 2, 3].map(|id| Member::voter(NodeId(id), "in this process")));
     let routes = machines().routes();
-    let (mut nodes, mut groups) = (Vec::new(), Vec::<Group>::new());
+    let mut nodes = Vec::new();
+    let mut groups = Vec::<Group>::new();
     for id in [1, 2, 3].map(NodeId) {
         let owner = Owner { cluster: ClusterId::from_name("router"), node: id };
         let node = Node::spawn(Config::default(), Memory::volatile(owner), network.transport(id)).await?;

@@ -17,7 +17,8 @@ const PROGRAM: &str = "cargo run --release -p paxos --features testing --example
 fn main() -> ExitCode {
     let mut program = String::from(PROGRAM);
     let mut arguments = Vec::new();
-    let (mut sessions, mut on_disk) = (false, false);
+    let mut sessions = false;
+    let mut on_disk = false;
     let mut words = env::args().skip(1);
     while let Some(word) = words.next() {
         match word.as_str() {

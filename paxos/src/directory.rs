@@ -402,7 +402,8 @@ mod tests {
         );
 
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-        let (old, elsewhere) = (base.path().join("old"), base.path().join("elsewhere"));
+        let old = base.path().join("old");
+        let elsewhere = base.path().join("elsewhere");
         fs::create_dir(&old).unwrap();
         for file in [&old.join("file"), &elsewhere] {
             fs::write(file, "text").unwrap();

@@ -492,7 +492,8 @@ mod tests {
         // One round trip: sent at `left`, with the delays `there` and `back`, to a peer whose clock is
         // `ahead`.
         let mut hear = |left: u64, there: u64, back: u64, ahead: u64| {
-            let (answered, now) = (left + there, left + there + back);
+            let answered = left + there;
+            let now = left + there + back;
             hear_announce(&mut peers, answer(left, answered), ahead + answered, "", at(now));
             peers.announcements(at(10_000))[&PEER].clock_millis - 10_000
         };
@@ -520,7 +521,8 @@ mod tests {
 
     #[test]
     fn the_round_trip_time_excludes_the_peers_hold_time() {
-        let (mut one, mut other) = (watching(), watching());
+        let mut one = watching();
+        let mut other = watching();
         other.watch([NodeId(1)], at(0));
         let (sent, _) = one.tick(at(100));
         other.heard(NodeId(1), sent[0].1, at(103));

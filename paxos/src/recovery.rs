@@ -93,7 +93,9 @@ pub(crate) fn open(
         return open_distrusted(store, own, log, machine);
     }
     database.set_provenance(own)?;
-    let (mut checkpoint, mut checkpointed, mut found) = (None, None, Found::default());
+    let mut checkpoint = None;
+    let mut checkpointed = None;
+    let mut found = Found::default();
     if let Some(checkpoints) = store.and_then(SnapshotStore::checkpoints) {
         match try_reopen(checkpoints, own, log.trimmed, machine) {
             Ok(Some((header, is_usable))) => {
@@ -182,7 +184,8 @@ fn describe(other: Provenance) -> String {
 
 /// Rejects a database; `what` continues the sentence "the database ...".
 pub(crate) fn foreign(own: Provenance, what: &str) -> OpenError {
-    let (group, cluster) = (own.group, own.identity.cluster);
+    let group = own.group;
+    let cluster = own.identity.cluster;
     OpenError::Foreign(format!(
         "the database given to group {group} of cluster {cluster} {what}. {BOOTSTRAP_ADVICE}"
     ))

@@ -78,7 +78,8 @@ pub async fn replay(
     machine: &mut impl StateMachine,
 ) -> Result<Replayed, ReplayError> {
     let newest = start(snapshots, group, recovered.trimmed, machine)?;
-    let (mut upto, mut origins) = (newest.upto, newest.origins);
+    let mut upto = newest.upto;
+    let mut origins = newest.origins;
     let last = recovered.index.keys().next_back().copied().unwrap_or_default().max(upto);
     let (mut progress, skips) = poison::load(snapshots, group)?;
     progress.count_failure();

@@ -80,7 +80,8 @@ impl SnapshotHeader {
     /// Encodes the header as a CBOR map with named fields, so that later versions can add fields.
     pub fn encode(&self) -> Vec<u8> {
         let Self { group, upto, membership, mut origins, hash } = self.clone();
-        let (skipped, mut bytes) = (core::mem::take(&mut origins.skipped), Vec::new());
+        let skipped = core::mem::take(&mut origins.skipped);
+        let mut bytes = Vec::new();
         let stored = StoredHeader { group, upto, membership, origins, hash, skipped };
         ciborium::into_writer(&stored, &mut bytes).expect("plain fields can be encoded into memory");
         bytes

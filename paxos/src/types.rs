@@ -410,7 +410,8 @@ impl Time {
     /// timers that were started at different times.
     #[must_use]
     pub const fn next_multiple_of(self, interval: Duration) -> Self {
-        let (now, interval) = (self.0.get() - 1, nanos(interval));
+        let now = self.0.get() - 1;
+        let interval = nanos(interval);
         match now.checked_rem(interval) {
             Some(past) => self.plus(Duration::from_nanos(interval - past)),
             None => self,

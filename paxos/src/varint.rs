@@ -20,7 +20,8 @@ pub fn put(to: &mut impl BufMut, mut number: u64) {
 #[inline]
 pub fn take(from: &mut &[u8]) -> Option<u64> {
     let mut bytes = from.iter();
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     loop {
         let byte = *bytes.next()?;
         // The tenth byte holds only bit 64, and must be the last.

@@ -85,7 +85,8 @@ fn closed() -> StorageError {
 impl LevelDbEngine {
     pub(super) fn new(path: PathBuf, fail_at: u64) -> Self {
         let files = Files::new(path, fail_at);
-        let (tables, manifest) = (Tables::new(files.clone()), FIRST_MANIFEST.into());
+        let tables = Tables::new(files.clone());
+        let manifest = FIRST_MANIFEST.into();
         Self { files, manifest, table_bytes: TABLE_BYTES, tables, head: None, loading: None, lock: None }
     }
 
@@ -145,7 +146,8 @@ impl LevelDbEngine {
     /// Copies about `limit` bytes of live records from the oldest table to the head, if they fit on the disk.
     /// Returns whether it has copied any.
     fn move_oldest(&mut self, limit: u64) -> Result<bool, StorageError> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         for (key, size) in self.tables.oldest_records() {
             keys.push(key);
             bytes += size;
@@ -287,7 +289,8 @@ impl Engine for LevelDbEngine {
 
         // All other files can be written again from memory.
         self.head()?.sync()?;
-        let (counters, logged) = (self.head()?.manifest()?.counters, self.head()?.bytes);
+        let counters = self.head()?.manifest()?.counters;
+        let logged = self.head()?.bytes;
         let read = |name: &str| fs::read(path.join(name)).unwrap_or_default();
         let logs: Vec<_> = self
             .files

@@ -104,7 +104,8 @@ impl Files {
 
     /// Atomic, and durable on return.
     pub(crate) fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
-        let (temporary, path) = (self.path.join(TEMPORARY), self.path.join(name));
+        let temporary = self.path.join(TEMPORARY);
+        let path = self.path.join(name);
         self.run("writing", &temporary, || {
             let mut file = directory::private().write(true).create(true).truncate(true).open(&temporary)?;
             file.write_all(bytes).and_then(|()| file.sync_data())

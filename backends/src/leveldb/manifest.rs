@@ -63,7 +63,9 @@ pub(crate) struct Manifest {
 impl Manifest {
     /// Stops at an invalid fragment, because LevelDB appends edits and a crash may have torn the last one.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut counters, mut tables, mut edit) = (Counters::default(), BTreeMap::new(), Vec::new());
+        let mut counters = Counters::default();
+        let mut tables = BTreeMap::new();
+        let mut edit = Vec::new();
         'file: for mut block in bytes.chunks(BLOCK_BYTES) {
             while block.len() >= HEADER_BYTES {
                 let Some((&kind, fragment)) = take_fragment(&mut block) else { break 'file };
@@ -78,7 +80,8 @@ impl Manifest {
 
     /// A file with a single edit.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (Counters { log, next_file, last_sequence }, mut edit) = (self.counters, Vec::new());
+        let Counters { log, next_file, last_sequence } = self.counters;
+        let mut edit = Vec::new();
         for number in [LOG, log, NEXT_FILE, next_file, LAST_SEQUENCE, last_sequence, COMPARATOR] {
             put_varint(&mut edit, number);
         }
@@ -89,7 +92,8 @@ impl Manifest {
             }
             table.bounds.iter().for_each(|key| put_string(&mut edit, key));
         }
-        let (mut file, mut fragments) = (Vec::new(), edit.chunks(BLOCK_BYTES - HEADER_BYTES));
+        let mut file = Vec::new();
+        let mut fragments = edit.chunks(BLOCK_BYTES - HEADER_BYTES);
         while let Some(fragment) = fragments.next() {
             let kind = match (file.is_empty(), fragments.len()) {
                 (true, 0) => WHOLE,
@@ -120,7 +124,9 @@ fn apply(
             COMPACTION_POINTER => _ = (take_varint(from)?, take_string(from)?),
             DELETED_TABLE => _ = tables.remove(&(Reverse(take_varint(from)?), take_varint(from)?)),
             NEW_TABLE => {
-                let (level, number, bytes) = (take_varint(from)?, take_varint(from)?, take_varint(from)?);
+                let level = take_varint(from)?;
+                let number = take_varint(from)?;
+                let bytes = take_varint(from)?;
                 let bounds = [take_string(from)?, take_string(from)?];
                 tables.insert((Reverse(level), number), TableFile { level, number, bytes, bounds });
             }
@@ -144,7 +150,8 @@ pub(crate) fn is_intact(file: &[u8]) -> bool {
 
 /// The kind and the bytes of an intact fragment.
 fn take_fragment<'a>(block: &mut &'a [u8]) -> Option<(&'a u8, &'a [u8])> {
-    let (stored, length) = (take_bytes(block, 4)?, take_bytes(block, 2)?.try_into().ok()?);
+    let stored = take_bytes(block, 4)?;
+    let length = take_bytes(block, 2)?.try_into().ok()?;
     let checked = take_bytes(block, 1 + u64::from(u16::from_le_bytes(length)))?;
     checked.split_first().filter(|_| checksum(checked) == stored)
 }

@@ -61,7 +61,8 @@ pub(super) fn scan(
         take_handle(&mut handle, bytes).map(|it| blocks.push(it))
     });
     indexed.ok_or_else(damaged)?;
-    let (mut is_intact, mut unused) = (true, bytes);
+    let mut is_intact = true;
+    let mut unused = bytes;
     for block in blocks {
         let stored = table.read(block.clone())?;
         let contents = contents(&stored).unwrap_or(Cow::Borrowed(&[]));
@@ -73,7 +74,8 @@ pub(super) fn scan(
         }
         let scanned = entries(&contents, |key, offset, value| {
             let (key, tag) = key.split_last_chunk()?;
-            let (tag, at) = (u64::from_le_bytes(*tag), address + offset as u64);
+            let tag = u64::from_le_bytes(*tag);
+            let at = address + offset as u64;
             if let Some(key) = decode_key(key) {
                 let record = (tag & 0xff != 0).then_some(at..at + value.len() as u64);
                 visit(Version { key, sequence: tag >> 8, record });
@@ -106,9 +108,12 @@ pub(crate) fn contents(block: &[u8]) -> Option<Cow<'_, [u8]>> {
 pub(crate) fn entries(block: &[u8], mut visit: impl FnMut(&[u8], usize, &[u8]) -> Option<()>) -> Option<()> {
     let (body, restarts) = block.split_last_chunk()?;
     let length = body.len().checked_sub((u32::from_le_bytes(*restarts) as usize).checked_mul(4)?)?;
-    let (from, mut key) = (&mut body.get(..length)?, Vec::new());
+    let from = &mut body.get(..length)?;
+    let mut key = Vec::new();
     while !from.is_empty() {
-        let (shared, further, value) = (take_varint(from)?, take_varint(from)?, take_varint(from)?);
+        let shared = take_varint(from)?;
+        let further = take_varint(from)?;
+        let value = take_varint(from)?;
         key.truncate(usize::try_from(shared).ok()?);
         key.extend_from_slice(take_bytes(from, further)?);
         visit(&key, length - from.len(), take_bytes(from, value)?)?;

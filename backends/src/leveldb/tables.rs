@@ -82,7 +82,8 @@ impl Tables {
         let mut files: Vec<_> = (0..).zip(files).collect();
         // In key order, garbage is forgotten as soon as no further table can mention it.
         files.sort_by(|(_, one), (_, other)| other.first_key().cmp(one.first_key()));
-        let (mut pending, mut deleted) = (BTreeMap::<_, Newest>::new(), Vec::new());
+        let mut pending = BTreeMap::<_, Newest>::new();
+        let mut deleted = Vec::new();
         while let Some((table, file)) = files.pop() {
             // The caller detects the records that are missing with a damaged block.
             self.scan(table, file, |version| match pending.entry(sort_key(&encode_key(version.key))) {
@@ -116,7 +117,8 @@ impl Tables {
     /// Indexes a new table, whose keys have been [removed](Self::remove) when they were written.
     pub(super) fn push(&mut self, file: TableFile) -> Result<(), StorageError> {
         let table = self.by_rank.last_key_value().map_or(0, |(last, _)| last + 1);
-        let (path, mut versions) = (self.files.path.join(file.name()), Vec::new());
+        let path = self.files.path.join(file.name());
+        let mut versions = Vec::new();
         if !self.scan(table, file, |version| versions.push(version))? {
             return Err(StorageError::Corrupt(format!("{}: the new table is damaged", path.display())));
         }

@@ -55,7 +55,8 @@ impl Behavior {
         if let Some(own) = OWN.get() {
             return Ok(*own);
         }
-        let (mut connection, mut hashes) = (SqliteConnection::connect("sqlite::memory:").await?, [0; 4]);
+        let mut connection = SqliteConnection::connect("sqlite::memory:").await?;
+        let mut hashes = [0; 4];
         for ((_, expressions, _), hashed) in PROBES.iter().zip(&mut hashes) {
             let probe = sqlx::query_scalar::<_, String>(AssertSqlSafe(format!(
                 "SELECT concat_ws('|', {expressions})"

@@ -80,7 +80,8 @@ impl Checksums {
             read(offset, &mut content).then(|| Page::new(number, &content))
         };
         let stored = table.header();
-        let (mut header, has_commits) = (stored.unwrap_or_default(), frames.count() > 0);
+        let mut header = stored.unwrap_or_default();
+        let has_commits = frames.count() > 0;
         let lacks_commits = match header.checkpoint {
             Checkpoint::None if !has_commits => false,
             _ if found.applied < header.copied.applied => true,
@@ -225,7 +226,8 @@ impl Checksums {
             let _ = state.rejected.add(page);
         }
         self.damage.get_or_init(|| {
-            let (path, remedy) = (self.database.display(), remedy(&self.database));
+            let path = self.database.display();
+            let remedy = remedy(&self.database);
             let why = format!("page {} in {file} does not match its checksum; {remedy}", page.number);
             tracing::error!(%path, %why, "alarm: the SQLite file is damaged");
             if !state.is_closed {

@@ -101,7 +101,8 @@ pub fn import_from<S: SqlService>(
     path: impl AsRef<Path>,
     options: Options,
 ) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
-    let (source, (path, lock)) = (source.as_ref(), claim(path.as_ref())?);
+    let source = source.as_ref();
+    let (path, lock) = claim(path.as_ref())?;
     if path.try_exists()? {
         let why = format!("{} exists; import into an empty directory", path.display());
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));

@@ -58,7 +58,8 @@ pub(super) async fn tables(connection: &mut SqliteConnection) -> sqlx::Result<Ve
     );
     let mut tables: Vec<Table> = Vec::new();
     for row in rows.fetch_all(connection).await? {
-        let (name, column) = (row.try_get(0)?, row.try_get(1)?);
+        let name = row.try_get(0)?;
+        let column = row.try_get(1)?;
         match tables.last_mut() {
             Some(table) if table.name == name => table.columns.push(column),
             _ => tables.push(Table { name, columns: vec![column] }),
@@ -74,11 +75,13 @@ impl Table {
     }
 
     pub(super) fn create_triggers(&self) -> String {
-        let (old, new) = (self.calls(-1, "OLD"), self.calls(1, "NEW"));
+        let old = self.calls(-1, "OLD");
+        let new = self.calls(1, "NEW");
         let both = format!("{old}, {new}");
         let mut sql = String::new();
         for (event, calls) in [("insert", new), ("update", both), ("delete", old)] {
-            let (trigger, table) = (quoted(&format!("paxos_{event}_{}", self.name)), quoted(&self.name));
+            let trigger = quoted(&format!("paxos_{event}_{}", self.name));
+            let table = quoted(&self.name);
             let _ =
                 write!(sql, "CREATE TRIGGER {trigger} AFTER {event} ON {table} BEGIN SELECT {calls}; END;");
         }

@@ -152,7 +152,8 @@ impl HookedConnection {
         }
         let name = CString::new(name)?;
         let hooks = Arc::into_raw(Arc::clone(&self.hooks)).cast_mut().cast();
-        let (db, flags) = (self.handle.as_ptr(), sys::SQLITE_UTF8 | sys::SQLITE_INNOCUOUS);
+        let db = self.handle.as_ptr();
+        let flags = sys::SQLITE_UTF8 | sys::SQLITE_INNOCUOUS;
         // SAFETY: `db` is open, and SQLite copies `name`.
         check(unsafe {
             sys::sqlite3_create_function_v2(
@@ -197,7 +198,8 @@ impl HookedConnection {
 
     /// Runs `sql` on the calling thread, which saves the two thread switches of a sqlx call.
     pub(super) fn execute(&mut self, sql: &str) -> io::Result<()> {
-        let (db, sql) = (self.handle.as_ptr(), CString::new(sql)?);
+        let db = self.handle.as_ptr();
+        let sql = CString::new(sql)?;
         let had_write_failed = self.hooks().has_write_failed;
         // SAFETY: `db` is open, and SQLite allocates `message`, which is copied before it is freed.
         unsafe {
@@ -235,7 +237,9 @@ impl HookedConnection {
 
     /// Whether SQLite's counter of deferred foreign key violations is positive.
     pub(super) fn has_deferred_violations(&self) -> io::Result<bool> {
-        let (db, mut current, mut highest) = (self.handle.as_ptr(), 0, 0);
+        let db = self.handle.as_ptr();
+        let mut current = 0;
+        let mut highest = 0;
         // SAFETY: `db` is open.
         check(unsafe {
             sys::sqlite3_db_status(
@@ -345,9 +349,11 @@ pub(super) async fn copy_pages(
     source: &mut SqliteConnection,
     target: &mut SqliteConnection,
 ) -> sqlx::Result<()> {
-    let (mut source, mut target) = (source.lock_handle().await?, target.lock_handle().await?);
-    let (from, to, main) =
-        (source.as_raw_handle().as_ptr(), target.as_raw_handle().as_ptr(), c"main".as_ptr());
+    let mut source = source.lock_handle().await?;
+    let mut target = target.lock_handle().await?;
+    let from = source.as_raw_handle().as_ptr();
+    let to = target.as_raw_handle().as_ptr();
+    let main = c"main".as_ptr();
     // SAFETY: both handles are open and locked until this function returns, and `backup` is finished exactly
     // once.
     unsafe {

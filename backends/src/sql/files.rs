@@ -40,7 +40,8 @@ pub(super) fn lock(database: &Path) -> io::Result<directory::Lock> {
 }
 
 fn remove_temporaries(database: &Path) -> io::Result<()> {
-    let (folder, kept) = (with_suffix(database, "-tmp"), checksums(database));
+    let folder = with_suffix(database, "-tmp");
+    let kept = checksums(database);
     if !kept.is_file() {
         return directory::remove(&folder);
     }

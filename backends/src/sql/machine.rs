@@ -244,7 +244,8 @@ impl<S: SqlService> SqlMachine<S> {
     }
 
     fn replace(&mut self, upto: Slot, from: &mut dyn Read) -> sqlx::Result<()> {
-        let (readers, path) = (&self.readers, &self.readers.path);
+        let readers = &self.readers;
+        let path = &self.readers.path;
         let copy = snapshot::receive(from, readers)?;
         let mut received = Writer::open::<S>(copy.path(), readers, Unreplicated::Reject)?;
         let applied = received.state().applied;
@@ -319,7 +320,8 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         // A node that stops the group drops its reader, and then waits for this call to return.
-        let (readers, reader) = (Arc::clone(&self.readers), Arc::downgrade(&self.reader));
+        let readers = Arc::clone(&self.readers);
+        let reader = Arc::downgrade(&self.reader);
         let has_node = reader.strong_count() > 1;
         let watch = Watch::new(&readers.options, move || has_node && reader.strong_count() == 1);
         let mut commands = chosen.commands;

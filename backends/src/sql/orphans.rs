@@ -73,7 +73,9 @@ async fn missing_keys(
          FROM pragma_foreign_key_list(?) k WHERE k.id = ? ORDER BY k.seq",
     );
     let columns: Vec<(String, Option<String>)> = columns.bind(table).bind(id).fetch_all(connection).await?;
-    let (mut key, mut conditions, mut matches) = (Vec::new(), Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut conditions = Vec::new();
+    let mut matches = Vec::new();
     for (from, to) in columns {
         let from = format!("c.{}", quoted(&from));
         key.push(format!("hex({from})"));

@@ -91,7 +91,8 @@ async fn in_table<S: SqlService>(connection: &mut SqliteConnection, name: &str) 
 }
 
 async fn in_virtual_table(connection: &mut SqliteConnection, name: &str) -> sqlx::Result<Option<String>> {
-    let (table, sizes) = (quoted(name), quoted(&format!("{name}_docsize")));
+    let table = quoted(name);
+    let sizes = quoted(&format!("{name}_docsize"));
     let unindexed = format!("SELECT (SELECT count(*) FROM {table}) - (SELECT count(*) FROM {sizes})");
     if number(connection, unindexed).await? != 0 {
         return Ok(Some(

@@ -188,7 +188,8 @@ impl Readers {
         // The first read opens the WAL.
         sqlx::raw_sql("SELECT 1 FROM paxos_state").execute(&mut connection).await?;
         let deadline = Arc::new(Mutex::new(Instant::now()));
-        let (interrupt, until) = (Arc::clone(&self.interrupt), Arc::clone(&deadline));
+        let interrupt = Arc::clone(&self.interrupt);
+        let until = Arc::clone(&deadline);
         let proceed = move || !interrupt.load(Ordering::Relaxed) && Instant::now() < *lock(&until);
         connection.lock_handle().await?.set_progress_handler(PROGRESS_INSTRUCTIONS, proceed);
         let interrupter = Interrupter::new(&mut connection).await?;

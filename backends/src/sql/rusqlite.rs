@@ -155,7 +155,9 @@ impl<'a> Connection<'a> {
             let Some(mut statement) = self.statement(sql)? else {
                 return Ok(Executed::Completely(Vec::new()));
             };
-            let (mut rows, mut converted, mut bytes) = (statement.query(params)?, Vec::new(), 0);
+            let mut rows = statement.query(params)?;
+            let mut converted = Vec::new();
+            let mut bytes = 0;
             while let Some(row) = rows.next()? {
                 bytes += size_of::<Result<T>>() as u64 + value_bytes(row);
                 if bytes > max_bytes {

@@ -60,11 +60,13 @@ impl Scan {
 
     /// Computes the fingerprint of what has been committed so far.
     pub(super) fn fingerprint(readers: &Arc<Readers>) -> sqlx::Result<Self> {
-        let (view, shared) = (readers.view()?, Arc::clone(readers));
+        let view = readers.view()?;
+        let shared = Arc::clone(readers);
         // Held until the progress is set, which must precede the thread's result.
         let mut progress = lock(&readers.findings.fingerprint);
         let scan = Self::spawn(move |stop| {
-            let (result, path) = (view.scan(stop, fingerprint::compute), shared.path.display());
+            let result = view.scan(stop, fingerprint::compute);
+            let path = shared.path.display();
             match &result {
                 Ok(fingerprint) => tracing::info!(%path, %fingerprint, "SQLite fingerprint"),
                 Err(error) => tracing::warn!(%path, %error, "cannot compute the SQLite fingerprint"),

@@ -49,13 +49,15 @@ impl SnapshotSource for Snapshot {
 
 /// Writes a snapshot to a temporary file. Reads no byte beyond the snapshot.
 pub(super) fn receive(from: &mut dyn Read, readers: &Readers) -> sqlx::Result<Temporary> {
-    let (mut magic, mut length) = ([0; 8], [0; 8]);
+    let mut magic = [0; 8];
+    let mut length = [0; 8];
     from.read_exact(&mut magic)?;
     from.read_exact(&mut length)?;
     if magic != *MAGIC {
         return Err(io::Error::other("the snapshot is not that of a SQLite service of this release").into());
     }
-    let (copy, length) = (Temporary::next_to(&readers.path)?, u64::from_be_bytes(length));
+    let copy = Temporary::next_to(&readers.path)?;
+    let length = u64::from_be_bytes(length);
     let mut file = File::options().write(true).open(copy.path())?;
     let copied = io::copy(&mut io::BufReader::with_capacity(1 << 20, from.take(length)), &mut file)?;
     if copied < length {

@@ -121,7 +121,8 @@ impl Transaction {
         &mut self,
         statement: Statement,
     ) -> sqlx::Result<Vec<Either<SqliteQueryResult, SqliteRow>>> {
-        let (mut steps, mut bytes) = (Vec::new(), 0);
+        let mut steps = Vec::new();
+        let mut bytes = 0;
         let mut stream = self.connection.sqlx().fetch_many(statement);
         while let Some(step) = stream.try_next().await? {
             bytes += step.as_ref().right().map_or(0, estimate_bytes);
@@ -198,7 +199,8 @@ impl<'c> Executor<'c> for &'c mut Transaction {
     {
         let all = async move {
             let statement = Statement::new(query)?;
-            let (digest, sql) = (self.start(&statement.sql)?, statement.sql.clone());
+            let digest = self.start(&statement.sql)?;
+            let sql = statement.sql.clone();
             let steps = self.collect(statement).await.and_then(|steps| self.reject_nul(&sql).map(|()| steps));
             self.finish(digest, steps).await
         };
@@ -212,7 +214,8 @@ impl<'c> Executor<'c> for &'c mut Transaction {
     {
         async move {
             let statement = Statement::new(query)?;
-            let (digest, sql) = (self.start(&statement.sql)?, statement.sql.clone());
+            let digest = self.start(&statement.sql)?;
+            let sql = statement.sql.clone();
             let row = match self.connection.sqlx().fetch_optional(statement).await {
                 Ok(None) => self.reject_nul(&sql).map(|()| None),
                 // A row or an error ends the execution before it reaches a NUL.

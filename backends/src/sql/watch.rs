@@ -63,7 +63,8 @@ impl<'a> Watch<'a> {
     }
 
     fn timer(&self, timeout: Duration, option: &'static str) -> Timer {
-        let (is_stopping, batch_began) = (Arc::clone(&self.is_stopping), self.began);
+        let is_stopping = Arc::clone(&self.is_stopping);
+        let batch_began = self.began;
         Timer { timeout, option, spent: Duration::ZERO, checked: Instant::now(), batch_began, is_stopping }
     }
 }
@@ -149,7 +150,8 @@ pub(super) fn block_on_checked<T, E>(
         }
     }
 
-    let (mut future, waker) = (pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
+    let mut future = pin!(future);
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return Ok(output);

@@ -92,7 +92,8 @@ impl Writer {
     pub(super) fn commit(&mut self, applied: Slot, version: &mut Version) -> sqlx::Result<()> {
         block_on(version.store(self.connection().sqlx()))?;
         let digest = self.connection().hooks().digest;
-        let (slot, signed) = (applied.0.cast_signed(), digest.cast_signed());
+        let slot = applied.0.cast_signed();
+        let signed = digest.cast_signed();
         self.connection().execute(&format!(
             "UPDATE paxos_state SET applied = {slot}, digest = {signed} WHERE applied >= 0; COMMIT"
         ))?;

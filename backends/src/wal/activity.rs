@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn occasional_small_writes_do_not_keep_a_log_busy() {
-        let (mut activity, start) = (Activity::default(), Instant::now());
+        let mut activity = Activity::default();
+        let start = Instant::now();
         activity.record(BUSY_BYTES);
         assert!(activity.is_busy(start));
         let later = Instant::now() + BUSY_FOR;

@@ -243,7 +243,8 @@ fn parse_header(mut bytes: &[u8]) -> Option<(Position, u64, u64)> {
 fn get_change(table: &mut &[u8], next_record: &mut usize) -> Option<Change> {
     let kind = table.get_u8();
     let group = GroupId(table.get_u32_le());
-    let (first, second) = (table.get_u64_le(), table.get_u64_le());
+    let first = table.get_u64_le();
+    let second = table.get_u64_le();
     let key = match kind {
         STORE => Key::Store,
         GROUP => Key::Group(group),

@@ -210,7 +210,8 @@ impl Log {
         let groups = ledger.extent_of_groups();
         let in_new_segment =
             Extent { changes: extent.changes + groups.changes, bytes: extent.bytes + groups.bytes };
-        let (frame, wanted) = (self.longest_frame(in_new_segment), self.wanted_bytes());
+        let frame = self.longest_frame(in_new_segment);
+        let wanted = self.wanted_bytes();
         self.spares.provide(&mut self.disk, frame, wanted)
     }
 
@@ -345,7 +346,8 @@ impl Log {
     pub(super) fn select_moves(&mut self) {
         self.to_move.clear();
         self.read_to_move = (0, Bytes::new());
-        let (held, live) = (self.total(|segment| segment.capacity), self.total(|segment| segment.live_bytes));
+        let held = self.total(|segment| segment.capacity);
+        let live = self.total(|segment| segment.live_bytes);
         if self.segments.len() > FEW_SEGMENTS && live <= held / 2 {
             self.select_oldest();
         }
@@ -535,7 +537,8 @@ impl Engine for Log {
 
     /// Tries the cheapest remedy first. Those that need no free space come before those that do.
     fn shrink(&mut self, ledger: &Ledger) -> Result<Shrinking, StorageError> {
-        let (needed, slack) = (self.total(Segment::needed_bytes), self.slack_bytes());
+        let needed = self.total(Segment::needed_bytes);
+        let slack = self.slack_bytes();
         let bytes = self.total(|segment| segment.capacity) + self.spares.bytes();
         if self.activity.is_busy(Instant::now()) || ledger.preserves_files() || bytes <= 3 * MIN_SLACK_BYTES {
             return Ok(Shrinking::Done);

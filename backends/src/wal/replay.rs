@@ -89,7 +89,8 @@ impl Log {
     }
 
     pub(super) fn clean_up(&mut self) -> Result<(), StorageError> {
-        let (Cleanup { spares, rewrite }, wanted) = (std::mem::take(&mut self.cleanup), self.wanted_bytes());
+        let Cleanup { spares, rewrite } = std::mem::take(&mut self.cleanup);
+        let wanted = self.wanted_bytes();
         for (number, bytes) in spares {
             self.spares.found(&mut self.disk, number, bytes, wanted)?;
         }
@@ -113,7 +114,8 @@ impl Log {
     /// the gap may be a lost file, and they may be needed again.
     pub(super) fn recycle_detached(&mut self, ledger: &Ledger) -> Result<(), StorageError> {
         while let Some((number, bytes)) = self.detached.pop_if(|_| !ledger.is_damaged()) {
-            let (path, wanted) = (self.segment_path(number), self.wanted_bytes());
+            let path = self.segment_path(number);
+            let wanted = self.wanted_bytes();
             if path.exists() {
                 self.spares.recycle(&mut self.disk, &path, bytes, wanted)?;
             }

@@ -300,7 +300,8 @@ mod tests {
     #[test]
     fn a_file_that_was_too_small_for_a_commit_is_not_used_later() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let (mut spares, mut disk) = (Spares::new(directory.path().to_owned()), Disk::failing_at(u64::MAX));
+        let mut spares = Spares::new(directory.path().to_owned());
+        let mut disk = Disk::failing_at(u64::MAX);
         spares.prepare(64 << 10);
         assert_eq!(spares.take(&mut disk, 128 << 10, 64 << 10).expect("a file").bytes, 256 << 10);
         spares.prepare(512 << 10);

@@ -386,7 +386,8 @@ async fn a_flipped_bit_in_any_frame_is_detected() {
         }
         fs::write(fixture.note(), &note).expect("the last-commit file");
     };
-    let (mut refused, mut reported) = (0, 0);
+    let mut refused = 0;
+    let mut reported = 0;
     for (number, contents, path) in &original {
         for (at, frame) in fixture.frames_in(*number, path) {
             for byte in (at..at + frame.bytes.len()).step_by(53) {

@@ -124,7 +124,8 @@ fn the_log_costs_one_write_and_one_sync_per_batch() {
             lines.filter(|line| line.contains(name)).count()
         })
     };
-    let (idle, busy) = (count(0), count(batches));
+    let idle = count(0);
+    let busy = count(batches);
     let cost: Vec<_> = idle.iter().zip(busy).map(|(idle, busy)| busy - idle).collect();
     // Each batch costs one sync and two writes. The second write updates `last-commit`, without a sync.
     assert_eq!(cost, [batches, 2 * batches, 0, 0, 0]);

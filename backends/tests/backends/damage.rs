@@ -376,7 +376,8 @@ fn a_file_that_is_put_back_is_used_although_the_store_has_run_without_it() {
         }
         let mut tested = 0;
         for (file, damage) in files(store.path()).iter().flat_map(|file| damages.map(|it| (file, it))) {
-            let (copied, mut model) = (tempfile::tempdir().expect("a temporary directory"), model.clone());
+            let copied = tempfile::tempdir().expect("a temporary directory");
+            let mut model = model.clone();
             copy(store.path(), copied.path());
             let damaged = copied.path().join(file.strip_prefix(store.path()).expect("a file of the store"));
             let Ok(intact) = fs::read(&damaged) else { continue };

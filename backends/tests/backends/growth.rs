@@ -41,7 +41,8 @@ fn no_backend_keeps_growing() {
 #[test]
 #[ignore = "slow"]
 fn the_endurance_check_fails_if_consumption_follows_the_writes() {
-    let (disk, mut leaked) = (paxos_backends::MemoryDisk::default(), (0..).step_by(64 << 10));
+    let disk = paxos_backends::MemoryDisk::default();
+    let mut leaked = (0..).step_by(64 << 10);
     let open = |owner| paxos_backends::Memory::open(&disk, owner);
     let failure = block_on(Endurance::default().run(open, || leaked.next().unwrap())).unwrap_err();
     assert!(failure.to_string().contains("keeps growing"), "{failure}");
@@ -204,7 +205,8 @@ async fn a_bloated_leveldb_shrinks_on_a_full_disk() {
 #[ignore = "needs tools"]
 async fn a_sqlite_table_without_row_ids_works_and_is_converted_when_there_is_space() {
     let Some(disk) = SmallDisk::mount(64) else { return };
-    let (mut model, file) = (Model::default(), disk.store().join("sqlite.db"));
+    let mut model = Model::default();
+    let file = disk.store().join("sqlite.db");
     let lacks_row_ids_after = async |statements: &'static str| {
         let mut connection = SqliteConnection::connect(file.to_str().unwrap()).await.unwrap();
         sqlx::raw_sql(statements).execute(&mut connection).await.unwrap();

@@ -60,7 +60,8 @@ fn a_newer_format_is_rejected() {
         let file = directory.path().join("identity");
         let text = fs::read_to_string(&file).expect("the identity file");
         let (fields, _) = text.rsplit_once("checksum ").expect("a checksum");
-        let (current, next) = (record::VERSION, record::VERSION + 1);
+        let current = record::VERSION;
+        let next = record::VERSION + 1;
         let newer = fields.replace(&format!("format {current}"), &format!("format {next}"));
         assert_ne!(newer, fields);
         let checksum = crc32c::crc32c(newer.as_bytes());

@@ -41,7 +41,8 @@ fn a_plugin_gets_a_locked_directory_of_its_own() {
 
 #[test]
 fn working_space_is_asked_for_the_directory_that_was_opened() {
-    let (directory, backend) = (tempfile::tempdir().unwrap(), Backend::Plugin(&MINE));
+    let directory = tempfile::tempdir().unwrap();
+    let backend = Backend::Plugin(&MINE);
     drop(open(backend, directory.path(), OWNER).unwrap());
     let files = names_in(&directory.path().join("plugin-mine")).len();
     assert_eq!(backend.working_bytes(directory.path()), files as u64);

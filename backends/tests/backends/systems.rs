@@ -34,7 +34,8 @@ fn open_with_leveldb(store: &Path, compacts: bool) -> Option<String> {
 #[test]
 #[ignore = "needs tools"]
 fn leveldb_itself_is_locked_out_of_a_running_store_and_may_rewrite_a_closed_one() {
-    let (store, payload) = (tempfile::tempdir().unwrap(), Bytes::from(vec![7; 1_000]));
+    let store = tempfile::tempdir().unwrap();
+    let payload = Bytes::from(vec![7; 1_000]);
     block_on(async {
         for round in 0..4 {
             let (mut storage, recovered) = recover(Backend::LevelDb, store.path()).await.unwrap();
@@ -54,7 +55,8 @@ fn leveldb_itself_is_locked_out_of_a_running_store_and_may_rewrite_a_closed_one(
 #[test]
 #[ignore = "needs tools"]
 fn without_preallocation_a_commit_does_not_wait_for_its_segment_to_be_filled() {
-    let (store, log) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let store = tempfile::tempdir().unwrap();
+    let log = tempfile::NamedTempFile::new().unwrap();
     let mut strace = Command::new("strace");
     strace.args([
         "-f",

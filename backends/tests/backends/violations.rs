@@ -31,7 +31,8 @@ impl<S: Storage> Wrong<S> {
     /// What it writes in place of `batch`.
     fn distort(&mut self, mut batch: WriteBatch) -> Vec<WriteBatch> {
         let bytes = |op: &WriteOp| if let WriteOp::Accept { entry, .. } = op { entry.size() } else { 0 };
-        let (bytes, ops): (usize, _) = (batch.ops.iter().map(bytes).sum(), &mut batch.ops);
+        let bytes: usize = batch.ops.iter().map(bytes).sum();
+        let ops = &mut batch.ops;
         let synced = |ops: &[WriteOp]| WriteBatch { sync: true, ops: ops.to_vec() };
         let is_held = match (self.mistake, &ops[..]) {
             ("syncs only entries", [_, ..]) => bytes == 0,
@@ -172,8 +173,8 @@ impl Place for InMemory {
 
 #[test]
 fn the_suite_names_each_mistake() {
-    let (damage, fault) =
-        ("a_damaged_slot_is_reported_and_never_read", "a_fault_at_any_call_loses_nothing_acknowledged");
+    let damage = "a_damaged_slot_is_reported_and_never_read";
+    let fault = "a_fault_at_any_call_loses_nothing_acknowledged";
     for (mistake, found_by) in [
         ("serves anybody", "another_node_is_refused"),
         ("changes its id", "the_storage_id_stays"),

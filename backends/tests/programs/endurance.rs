@@ -28,7 +28,9 @@ async fn measure(gibibytes: u64, backend: Backend, groups: u32, entry_bytes: u64
         .min(100_000.max(10_000 * u64::from(groups)))
         .max(groups.into());
     (endurance.live_bytes, endurance.total_bytes) = (entries * entry_bytes, gibibytes << 30);
-    let (last, mut most, mut files) = (Cell::new([0, 0]), [0, 0], 0);
+    let last = Cell::new([0, 0]);
+    let mut most = [0, 0];
+    let mut files = 0;
     let open = |owner| paxos_backends::open(backend, directory.path(), owner);
     let consumed = || {
         let now = ["rchar:", "wchar:"].map(|name| counter("io", name));
@@ -38,7 +40,8 @@ async fn measure(gibibytes: u64, backend: Backend, groups: u32, entry_bytes: u64
         directory_bytes(directory.path())
     };
     let disk = endurance.run(open, consumed).await.unwrap_or_else(|failure| panic!("{backend}: {failure}"));
-    let (restart, memory) = (counter("io", "rchar:") - last.get()[0], counter("status", "VmHWM:") << 10);
+    let restart = counter("io", "rchar:") - last.get()[0];
+    let memory = counter("status", "VmHWM:") << 10;
     let live = entries * (entry_bytes + OVERHEAD);
     let sizes = [live, disk, memory, restart, most[0], most[1]].map(|bytes| format!("{:9}", bytes / MIB));
     println!("{:8}{groups:7}{entry_bytes:9}{}{files:7}", backend.name(), sizes.concat());

@@ -80,7 +80,8 @@ async fn serve(bootstrap: bool, id: NodeId, address: &str, data: &Path, file: &[
     database.migrate(replica.group()).await?;
     server.serve_replica(&replica);
 
-    let (halted, runtime) = (replica.group().wait_halted(), tokio::runtime::Handle::current());
+    let halted = replica.group().wait_halted();
+    let runtime = tokio::runtime::Handle::current();
     std::thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
             let result = runtime.block_on(operate(replica.group(), &database, &line));
@@ -97,7 +98,8 @@ async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fall
         // Waits for a leader, and for this node to have the latest membership and data.
         group.read_barrier().await?;
     }
-    let (now, members) = (group.status().await, group.membership().borrow().clone());
+    let now = group.status().await;
+    let members = group.membership().borrow().clone();
     let change = |change| group.change_membership(members.version, vec![change], false);
     match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["add", id, at] => {

@@ -46,7 +46,8 @@ fn main() {
             group.sampling_mode(SamplingMode::Flat).sample_size(10);
             group.warm_up_time(Duration::from_millis(300)).measurement_time(Duration::from_secs(3));
             for name in [UNREPLICATED, RUSQLITE, SQLX, RESTART] {
-                let (mut total, mut count) = (Duration::ZERO, 0);
+                let mut total = Duration::ZERO;
+                let mut count = 0;
                 group.throughput(Throughput::Elements(if name == RESTART { 1 } else { CLIENTS }));
                 group.bench_function(name, |bencher| {
                     let setup =
@@ -76,7 +77,8 @@ fn main() {
         for round in 1..=ROUNDS {
             let mean = |name| means.get(&(megabytes, round, name));
             let rate = |name| {
-                let (own, plain) = (mean(name)?, mean(UNREPLICATED).filter(|_| name != UNREPLICATED));
+                let own = mean(name)?;
+                let plain = mean(UNREPLICATED).filter(|_| name != UNREPLICATED);
                 let ratio = plain.map_or_else(String::new, |plain| format!(" ({:.2}x)", plain / own));
                 Some(format!("{name}: {:.0}/s{ratio}", CLIENTS as f64 / own))
             };

@@ -102,8 +102,9 @@ impl Setup {
     /// Runs `CLIENTS` concurrent clients that each make `count` deposits to random accounts. Returns the
     /// elapsed time.
     pub(crate) async fn deposits(&self, interface: Interface, count: u64) -> Duration {
-        let (began, mut clients, accounts) =
-            (Instant::now(), JoinSet::new(), self.megabytes * ACCOUNTS_PER_MB);
+        let began = Instant::now();
+        let mut clients = JoinSet::new();
+        let accounts = self.megabytes * ACCOUNTS_PER_MB;
         for _ in 0..CLIENTS {
             let client = self.client.clone();
             clients.spawn(async move {
@@ -119,7 +120,8 @@ impl Setup {
     /// Makes as many deposits as [`deposits`](Self::deposits) in the unreplicated database, each in its own
     /// transaction. SQLite has one writer, so calling it directly from one thread is its best case.
     pub(crate) fn unreplicated_deposits(&self, count: u64) -> Duration {
-        let (began, db) = (Instant::now(), &self.unreplicated);
+        let began = Instant::now();
+        let db = &self.unreplicated;
         for _ in 0..CLIENTS * count {
             let account = fastrand::i64(1..=self.megabytes * ACCOUNTS_PER_MB);
             db.prepare_cached("BEGIN").unwrap().execute([]).unwrap();
@@ -153,15 +155,18 @@ impl Setup {
         };
         let sample = scan(100_000).await.unwrap();
         let ballot = self.nodes[0].ask("");
-        let (scan, mut latencies) = (scan((100_000.0 * 2.0 / sample.as_secs_f64()) as i64), Vec::new());
+        let scan = scan((100_000.0 * 2.0 / sample.as_secs_f64()) as i64);
+        let mut latencies = Vec::new();
         while !scan.is_finished() {
-            let (account, began) = (fastrand::i64(1..=self.megabytes * ACCOUNTS_PER_MB), Instant::now());
+            let account = fastrand::i64(1..=self.megabytes * ACCOUNTS_PER_MB);
+            let began = Instant::now();
             self.client.query(Read::Linearizable, &(account, account)).await.unwrap();
             latencies.push(began.elapsed());
         }
         latencies.sort();
         let election = if self.nodes[0].ask("") == ballot { "no election" } else { "AN ELECTION" };
-        let (took, p99) = (scan.await.unwrap(), latencies[latencies.len() * 99 / 100]);
+        let took = scan.await.unwrap();
+        let p99 = latencies[latencies.len() * 99 / 100];
         format!("{} point reads during a scan of {took:.1?}: p99 {p99:.1?}, {election}", latencies.len())
     }
 
@@ -169,7 +174,8 @@ impl Setup {
     pub(crate) fn footprint(&self) -> Vec<String> {
         let describe = |(id, process): (u32, &Process)| {
             let directory = self.root.join(id.to_string());
-            let (log, database) = (bytes(&directory.join("log")), bytes(&directory.join("db")));
+            let log = bytes(&directory.join("log"));
+            let database = bytes(&directory.join("db"));
             let ratio = (bytes(&directory) - log) as f64 / database as f64;
             let status =
                 fs::read_to_string(format!("/proc/{}/status", process.child.id())).unwrap_or_default();

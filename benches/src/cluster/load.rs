@@ -48,11 +48,14 @@ impl LoadedCluster {
     pub(super) fn start(backend: Backend, link: Link, workload: Workload, plan: Plan) -> Self {
         // All nodes stop together, so none could take over.
         let mut config = Config { max_hand_over: Duration::ZERO, ..Config::default() };
-        let (entries, bytes) = (plan.scale(SNAPSHOT_ENTRIES), plan.scale(SNAPSHOT_BYTES / workload.groups));
+        let entries = plan.scale(SNAPSHOT_ENTRIES);
+        let bytes = plan.scale(SNAPSHOT_BYTES / workload.groups);
         (config.replica.snapshot_entries, config.replica.snapshot_bytes) = (entries, bytes);
         (config.replica.keep_entries, config.replica.keep_bytes) = (entries, bytes);
 
-        let (opener, mut directories, mut logs) = (Opener::from(backend), Directories::default(), Vec::new());
+        let opener = Opener::from(backend);
+        let mut directories = Directories::default();
+        let mut logs = Vec::new();
         let cluster = Cluster::start_on(&config, link, workload.groups, |owner| {
             let log = directories.create().to_owned();
             let storage = opener.open(&log, owner);

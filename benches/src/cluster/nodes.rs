@@ -142,7 +142,8 @@ impl Cluster {
         for client in 0..clients as usize {
             let group = client % self.0[0].groups.len();
             let leader = self.leader(group);
-            let (group, done) = (leader.groups[group].clone(), done.clone());
+            let group = leader.groups[group].clone();
+            let done = done.clone();
             leader.runtime.spawn(async move {
                 let command = Bytes::from(vec![b'v'; COMMAND_BYTES]);
                 for _ in 0..commands {

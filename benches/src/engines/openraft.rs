@@ -247,8 +247,8 @@ impl Cluster {
             max_payload_entries: 1_024,
             ..Config::default()
         };
-        let (config, nodes) =
-            (Arc::new(config.validate().expect("the configuration is valid")), Nodes::default());
+        let config = Arc::new(config.validate().expect("the configuration is valid"));
+        let nodes = Nodes::default();
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         let leader = runtime.block_on(async {
             for (id, node) in (0..).zip(nodes.iter()) {
@@ -284,7 +284,8 @@ impl Cluster {
 
     fn send(&self, runtime: &Runtime, command: String, clients: u64, commands: u64) -> Duration {
         load(runtime, clients, || {
-            let (leader, command) = (self.nodes[self.leader].wait().clone(), command.clone());
+            let leader = self.nodes[self.leader].wait().clone();
+            let command = command.clone();
             async move {
                 for _ in 0..commands {
                     leader.client_write(command.clone()).await.expect("the write is answered");

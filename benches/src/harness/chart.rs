@@ -81,7 +81,8 @@ fn bar(
 ) -> Result<(), Box<dyn Error>> {
     let right = x + ((fraction.min(1.0) * f64::from(BAR_WIDTH)) as i32).max(1);
     let tip = if fraction > 1.0 { right + 10 } else { right };
-    let (top, bottom) = (y - 3, y + LINE - 5);
+    let top = y - 3;
+    let bottom = y + LINE - 5;
     let corners = [(x, top), (right, top), (tip, top.midpoint(bottom)), (right, bottom), (x, bottom)];
     Ok(canvas.draw(&Polygon::new(corners, color.filled()))?)
 }

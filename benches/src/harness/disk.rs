@@ -55,7 +55,8 @@ impl Subject for Disk {
                 self.file.rewind().expect("a file is seekable");
             }
             self.writes += 1;
-            let (data, began) = (payload(self.writes, bytes), Instant::now());
+            let data = payload(self.writes, bytes);
+            let began = Instant::now();
             self.file.write_all(&data).and_then(|()| self.file.sync_data()).expect("the disk is written");
             latencies.extend(iter::repeat_n(began.elapsed(), clients as usize));
         }

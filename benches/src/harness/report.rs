@@ -20,7 +20,8 @@ pub(super) fn publish(title: &str, plan: Plan, sections: &[Section]) {
     }
     println!("{:>10}: does not apply, or cannot be measured here\n", "-");
 
-    let ((rounds, length), directory) = (plan.rounds(), Directories::parent());
+    let (rounds, length) = plan.rounds();
+    let directory = Directories::parent();
     println!("{rounds} alternating rounds of {length:?} per row, in {}.", directory.display());
     let mut warnings = Vec::new();
     if plan == Plan::Quick {

@@ -94,7 +94,8 @@ fn measure(workload: Workload, plan: Plan, mut subjects: Vec<(String, Box<dyn Su
     let mut rounds: Vec<Vec<Round>> = subjects.iter().map(|_| Vec::new()).collect();
     for _ in 0..count {
         for ((name, subject), rounds) in subjects.iter_mut().zip(&mut rounds) {
-            let (before, began) = (Usage::now(), Instant::now());
+            let before = Usage::now();
+            let began = Instant::now();
             let latencies = subject.commit(Until::Deadline(began + length));
             let took = began.elapsed();
             settle(name, &mut **subject);

@@ -73,7 +73,8 @@ impl Log {
     pub(super) fn new(opener: Opener, workload: Workload, plan: Plan) -> Self {
         let mut directories = Directories::default();
         let directory = directories.create().to_owned();
-        let (mut storage, runtime) = (opener.open(&directory, OWNER), runtime());
+        let mut storage = opener.open(&directory, OWNER);
+        let runtime = runtime();
         runtime.block_on(storage.recover()).expect("an empty store recovers");
         Self {
             storage,

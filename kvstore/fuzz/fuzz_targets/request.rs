@@ -14,7 +14,8 @@ fn commands(pieces: &[&[u8]]) -> (Commands, Result<(), ProtocolError>) {
         max_inline_bytes: 128,
     };
     let mut parser = Parser::new(limits);
-    let (mut buffer, mut found) = (Vec::new(), Vec::new());
+    let mut buffer = Vec::new();
+    let mut found = Vec::new();
     for piece in pieces {
         buffer.extend_from_slice(piece);
         let outcome = parser.parse(&mut buffer);

@@ -32,7 +32,9 @@ pub(crate) async fn log_suspects(group: Group) {
     let mut poison = group.poison();
     loop {
         for suspect in poison.borrow_and_update().iter().flat_map(|poison| &poison.suspects) {
-            let (id, slot, name) = (suspect.id, suspect.slot, summary(suspect, 0));
+            let id = suspect.id;
+            let slot = suspect.slot;
+            let name = summary(suspect, 0);
             tracing::error!(group = %group.id(), "command {id} in slot {slot} is {name}; see 'kvstore skip'");
         }
         // Cannot fail, since `group` holds the sender.

@@ -34,7 +34,9 @@ pub(crate) fn is_stopping(cluster: &Cluster, services: &Services) -> bool {
 
 /// Adds what only `kvstore` knows.
 pub(crate) fn amend(cluster: &Cluster, services: &Services, listener: ListenerKind, status: &mut FullReport) {
-    let (report, settings, usage) = (&mut status.report, &cluster.settings, &services.quota.usage);
+    let report = &mut status.report;
+    let settings = &cluster.settings;
+    let usage = &services.quota.usage;
     if cluster.node.get().is_none() {
         report.cluster_id.clone_from(&settings.cluster);
         report.storage.clone_from(&settings.storage);
@@ -79,7 +81,8 @@ pub(crate) async fn usable_voters(cluster: &Cluster) -> (usize, usize) {
         None => !down.contains(&voter),
     };
     let count = |replica: &Replica| {
-        let (voters, group) = (replica.voters(), replica.id().to_string());
+        let voters = replica.voters();
+        let group = replica.id().to_string();
         (voters.iter().filter(|voter| is_usable(**voter, &group)).count(), voters.len())
     };
     let spare = |(usable, all): &(usize, usize)| usable.cast_signed() - (all / 2).cast_signed();

@@ -63,7 +63,8 @@ pub(crate) fn write_any_string(out: &mut BytesMut, key: &[u8], value: &[u8], dea
         write_string(out, key, value, deadline);
         return 1;
     }
-    let (mut commands, mut count) = (BytesMut::new(), 0);
+    let mut commands = BytesMut::new();
+    let mut count = 0;
     for part in string_parts(key, value.len(), |range| value[range].into()) {
         commands.extend_from_slice(&part);
         count += 1;
@@ -230,10 +231,12 @@ impl JsonLine {
             Err(_) => (None, Some(BASE64.encode(bytes))),
         };
         let (key, key_base64) = encode(record.key);
-        let (database, expires_at) = (record.database, record.deadline);
+        let database = record.database;
+        let expires_at = record.deadline;
         let mut line = Self { database, key, key_base64, expires_at, ..Self::default() };
         if record.has_commands() {
-            let (mut buffer, mut parser) = (record.value.to_vec(), Parser::new(Limits::NONE));
+            let mut buffer = record.value.to_vec();
+            let mut parser = Parser::new(Limits::NONE);
             parser.parse(&mut buffer).map_err(io::Error::other)?;
             let words = |index| parser.command(index, &buffer).from(0).map(Text::of).collect();
             line.commands = (0..parser.len()).map(words).collect();
@@ -257,7 +260,8 @@ impl JsonLine {
         let value = if line.commands.is_empty() {
             Contents::String(decode("value", line.value, line.value_base64)?)
         } else {
-            let (count, mut commands) = (line.commands.len(), BytesMut::new());
+            let count = line.commands.len();
+            let mut commands = BytesMut::new();
             for words in line.commands {
                 let words = words.into_iter().map(Text::bytes).collect::<Result<Vec<_>, _>>()?;
                 command(&mut commands, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
@@ -335,7 +339,8 @@ mod tests {
 
     #[test]
     fn commands_select_a_database_when_it_changes() {
-        let (mut out, mut commands) = (Vec::new(), RespWriter::default());
+        let mut out = Vec::new();
+        let mut commands = RespWriter::default();
         for record in [TEXT, BINARY, BINARY] {
             commands.write(&mut out, &record).unwrap();
         }

@@ -93,7 +93,8 @@ fn registers(string: &[u8]) -> Option<Vec<u8>> {
 
 /// The sum of the hashes of all elements, which does not depend on their order or on how they form parts.
 fn collection_digest(parts: impl IntoIterator<Item = Part>, horizon: u64) -> Option<u64> {
-    let (mut sum, mut positions) = (None, 0_u64..);
+    let mut sum = None;
+    let mut positions = 0_u64..;
     let mut add = |words: &[&[u8]]| {
         sum = Some(hash(words.iter().copied()).wrapping_add(sum.unwrap_or_default()));
     };

@@ -459,8 +459,11 @@ mod tests {
         let mut file = Vec::new();
         let mut writer = Writer::new(&mut file, &header).unwrap();
         for (database, revision, deadline, key, value) in records {
-            let (database, revision, deadline) = (*database, *revision, *deadline);
-            let (kind, is_more) = (Kind::String, false);
+            let database = *database;
+            let revision = *revision;
+            let deadline = *deadline;
+            let kind = Kind::String;
+            let is_more = false;
             writer.record(&Record { kind, is_more, database, revision, deadline, key, value }).unwrap();
         }
         writer.end().unwrap();

@@ -67,7 +67,8 @@ impl<'a> Call<'a> {
 
     /// Its start, as one line of escaped text.
     pub(crate) fn summary(&self) -> String {
-        let (mut words, mut operands) = (vec![self.name.to_uppercase()], self.operands.clone());
+        let mut words = vec![self.name.to_uppercase()];
+        let mut operands = self.operands.clone();
         words.extend(operands.by_ref().take(SHOWN_ARGUMENTS).map(quote));
         words.extend(operands.next().map(|_| "...".into()));
         words.extend((self.database > 0).then(|| format!("(database {})", self.database)));

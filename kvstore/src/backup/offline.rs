@@ -49,11 +49,12 @@ pub(crate) async fn save_directories<W: Write>(
         salvage.paths().iter().map(|copy| open_values(copy, plugins)).collect::<io::Result<Vec<_>>>();
     let values = values.map_err(failed("opening the value store"))?;
 
-    let (mut header, mut chosen) = (Header::new(&sources[0].cluster, sources[0].owner.node.0), Vec::new());
+    let mut header = Header::new(&sources[0].cluster, sources[0].owner.node.0);
+    let mut chosen = Vec::new();
     for group in 0..u32::from(sources[0].groups) {
         let keep = |machine: Sessions<Machine>| {
-            let (mut alone, state) =
-                (Header::default(), [(machine.applied(), machine.machine().store().clone())]);
+            let mut alone = Header::default();
+            let state = [(machine.applied(), machine.machine().store().clone())];
             describe(&mut alone, &state);
             let [(_, state)] = state;
             (alone, (sources.len() == 1).then_some(state))
@@ -77,7 +78,8 @@ pub(crate) async fn save_directories<W: Write>(
         };
         Ok(kept)
     };
-    let (mut chosen, writing) = (chosen.into_iter(), failed("writing the backup"));
+    let mut chosen = chosen.into_iter();
+    let writing = failed("writing the backup");
     let first = state_of(0, chosen.next().unwrap_or_default()).await?;
     let mut file = begin(to(&header), &header, &first).map_err(writing)?;
     write_state(&mut file, first).map_err(writing)?;

@@ -44,8 +44,8 @@ pub(crate) fn replay_states(
     selection: Selection,
     startup: &Startup,
 ) -> anyhow::Result<Vec<Store>> {
-    let (archived, wanted) =
-        (Shards::new(restore.groups().try_into()?), selection.only.map(|only| shards.slots(only)));
+    let archived = Shards::new(restore.groups().try_into()?);
+    let wanted = selection.only.map(|only| shards.slots(only));
     let is_selected = |GroupId(group)| {
         let slots = archived.slots(group as usize);
         // The first group has the settings and the libraries.

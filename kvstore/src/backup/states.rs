@@ -108,7 +108,8 @@ fn read_records(
         let fields = ((omits_ttls || setback > 0) && kind == Kind::Hash)
             .then(|| with_field_ttls(value, adjust))
             .flatten();
-        let (value, deadline) = (fields.as_deref().unwrap_or(value), deadline.and_then(adjust));
+        let value = fields.as_deref().unwrap_or(value);
+        let deadline = deadline.and_then(adjust);
         let record = BackupRecord {
             kind,
             is_continuation: is_more,
@@ -133,7 +134,9 @@ pub(super) fn hidden_database(database: u8) -> io::Error {
 
 /// The commands that build a hash, with other expiry times or without them. `None` if they are malformed.
 fn with_field_ttls(commands: &[u8], adjust: impl Fn(u64) -> Option<u64>) -> Option<BytesMut> {
-    let (mut buffer, mut parser, mut kept) = (commands.to_vec(), Parser::new(Limits::NONE), BytesMut::new());
+    let mut buffer = commands.to_vec();
+    let mut parser = Parser::new(Limits::NONE);
+    let mut kept = BytesMut::new();
     parser.parse(&mut buffer).ok()?;
     for args in (0..parser.len()).map(|index| parser.command(index, &buffer)) {
         let words: Vec<_> = args.from(0).collect();
@@ -207,7 +210,8 @@ pub(crate) fn save_snapshots(
 /// Moves `state` into an empty machine, which may keep its values on disk.
 pub(crate) fn restore_machine(machine: &mut Sessions<Machine>, state: Store) -> io::Result<()> {
     let frozen = Sessions::with_limits(Machine::with_store(state, FIRST_SLOT), session_limits()).snapshot();
-    let (frozen, (mut from, mut to)) = (frozen.map_err(io::Error::other)?, io::pipe()?);
+    let frozen = frozen.map_err(io::Error::other)?;
+    let (mut from, mut to) = io::pipe()?;
     thread::scope(|scope| {
         let writer = thread::Builder::new().spawn_scoped(scope, move || frozen.write_to(&mut to))?;
         let restored = machine.restore(FIRST_SLOT, &mut from).map_err(io::Error::other);
@@ -224,7 +228,8 @@ pub(crate) fn restore_machine(machine: &mut Sessions<Machine>, state: Store) -> 
 pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
     let of = |(group, (applied, state)): (usize, &(Slot, Store))| {
         let (keys, bytes) = state.live_keys_and_bytes();
-        let (revision, clock) = (state.revision(), state.clock());
+        let revision = state.revision();
+        let clock = state.clock();
         GroupHeader { group: group as u32, slot: applied.0, revision, clock, keys, bytes }
     };
     header.groups = groups.iter().enumerate().map(of).collect();

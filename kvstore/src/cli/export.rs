@@ -52,7 +52,8 @@ pub(super) async fn run(options: &ExportOptions) -> Result {
         (write(from, to, *format), Ok(()))
     } else {
         // The cluster streams a backup, which a thread converts at the other end of a pipe.
-        let ((from, pipe), format) = (io::pipe().map_err(Failure::error)?, *format);
+        let (from, pipe) = io::pipe().map_err(Failure::error)?;
+        let format = *format;
         let writer = std::thread::spawn(move || write(from, to, format));
         let received = backup::download(&client.endpoints, client.timeout, pipe).await.map(drop);
         (writer.join().map_err(|_| Failure::error("the writer thread panicked"))?, received)
@@ -85,7 +86,8 @@ enum ExportError {
 /// Writes the contents of a backup, and returns the number of keys.
 fn write(from: impl Read, mut to: impl Write, format: Format) -> Result<u64, ExportError> {
     let mut backup = Reader::open(BufReader::new(from)).map_err(ExportError::Read)?;
-    let (mut keys, mut commands) = (0, RespWriter::default());
+    let mut keys = 0;
+    let mut commands = RespWriter::default();
     while let Some(record) = backup.record().map_err(ExportError::Read)? {
         let written = match format {
             Format::Resp => commands.write(&mut to, &record),

@@ -208,8 +208,10 @@ fn fit_to_cgroup(config: &mut Config) {
     }
     // `--max-memory` also counts values on disk, which the cgroup does not limit.
     let Some(limit) = cgroup::memory_limit().filter(|_| config.value_cache == 0) else { return };
-    let (max_memory, fitting) = (&mut config.server.room.max_memory, max_memory_within(limit));
-    let (limit, size) = (Size(limit), Size(fitting));
+    let max_memory = &mut config.server.room.max_memory;
+    let fitting = max_memory_within(limit);
+    let limit = Size(limit);
+    let size = Size(fitting);
     if config.derives_max_memory {
         *max_memory = fitting;
         tracing::info!("--max-memory is {size}, derived from the cgroup's memory limit of {limit}");

@@ -70,8 +70,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_new_master_is_covered_for_a_time_and_then_only_older_connections_fail() {
-        let (advertised, [own, known, new]) = (Advertised::default(), [1, 2, 3].map(NodeId));
-        let (hour, second) = (Duration::from_hours(1), Duration::from_secs(1));
+        let advertised = Advertised::default();
+        let [own, known, new] = [1, 2, 3].map(NodeId);
+        let hour = Duration::from_hours(1);
+        let second = Duration::from_secs(1);
         advertised.record(&[own, known].into());
         tokio::time::advance(LIFETIME).await;
         assert!(advertised.covers(own, new) && !advertised.covers(own, known));

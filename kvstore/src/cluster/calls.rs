@@ -114,11 +114,13 @@ impl Calls {
 
     /// Queues a request, or passes a reply to its waiting call. Returns `None` if the message is dropped.
     fn receive(&self, from: NodeId, mut message: Bytes) -> Option<()> {
-        let (kind, id) = (message.try_get_u8().ok()?, message.try_get_u64_le().ok()?);
+        let kind = message.try_get_u8().ok()?;
+        let id = message.try_get_u64_le().ok()?;
         if kind == REPLY {
             return self.waiting().remove(&id)?.send(message).ok();
         }
-        let (mut body, mut parser) = (message.to_vec(), Parser::new(Limits::NONE));
+        let mut body = message.to_vec();
+        let mut parser = Parser::new(Limits::NONE);
         parser.parse(&mut body).ok().filter(|()| !parser.is_empty())?;
         self.requests.try_send(Incoming { from, id, body, parser }).ok()
     }
@@ -128,7 +130,9 @@ impl Calls {
         let mut queue = self.queue.lock().await;
         let requests = stream::poll_fn(|context| queue.poll_recv(context));
         let reply = |request: Incoming| {
-            let (from, id, reply) = (request.from, request.id, answer(request));
+            let from = request.from;
+            let id = request.id;
+            let reply = answer(request);
             async move {
                 if !self.send(from, encode(REPLY, id, &reply.await)) {
                     self.send(from, encode(REPLY, id, SEND_FAILED));
@@ -158,13 +162,15 @@ impl Calls {
 
     /// Sends a request at most once, and returns the reply.
     pub(crate) async fn call(&self, peer: NodeId, request: &[&[u8]]) -> Result<Bytes, CallError> {
-        let (id, (sender, mut reply)) = (self.next_id.fetch_add(1, Relaxed), oneshot::channel());
+        let id = self.next_id.fetch_add(1, Relaxed);
+        let (sender, mut reply) = oneshot::channel();
         self.waiting().insert(id, sender);
         let _waiting = Waiting(self, id);
         let mut body = BytesMut::new();
         write::command(&mut body, request);
-        let (message, deadline, mut is_sent) =
-            (encode(REQUEST, id, &body), Instant::now() + self.timeout, false);
+        let message = encode(REQUEST, id, &body);
+        let deadline = Instant::now() + self.timeout;
+        let mut is_sent = false;
         let incarnation = self.callee(peer).ok_or(CallError::Down)?.incarnation;
         while Instant::now() < deadline {
             is_sent = is_sent || self.send(peer, message.clone());

@@ -48,7 +48,8 @@ impl Copies {
 
     /// Answers [`COPIES_REQUEST`].
     pub(crate) async fn report(&self, replicas: &Replicas, reply: &mut BytesMut) {
-        let (local, mut slots) = (replicas.local(), vec![0; replicas.groups()]);
+        let local = replicas.local();
+        let mut slots = vec![0; replicas.groups()];
         let statuses = join_all(local.iter().map(|replica| replica.status())).await;
         // A failed read is recorded before the repair withdraws the copies.
         let is_damaged = |replica: &Arc<Replica>| {

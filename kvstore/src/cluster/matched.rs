@@ -28,7 +28,8 @@ pub(crate) async fn known_followers(replica: &Replica, slot: Slot) -> usize {
 
 /// The same as far as the leader knows; `None` if that is this node, or does not say.
 pub(crate) async fn fetch_followers(calls: &Calls, replica: &Replica, slot: Slot) -> Option<usize> {
-    let (group, slot) = (replica.index.to_string(), slot.0.to_string());
+    let group = replica.index.to_string();
+    let slot = slot.0.to_string();
     let reply = calls
         .call(replica.leader()?.node, &[MATCHED_REQUEST, group.as_bytes(), slot.as_bytes()])
         .await

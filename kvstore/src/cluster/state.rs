@@ -198,7 +198,8 @@ impl Cluster {
     pub(crate) fn local(&self) -> LocalNode {
         self.node.get().cloned().unwrap_or_else(|| {
             let Settings { cluster_id: cluster, node, request_timeout, .. } = self.settings;
-            let (consensus, security) = (self.peers.weak_node(), self.directory.tls().security.clone());
+            let consensus = self.peers.weak_node();
+            let security = self.directory.tls().security.clone();
             LocalNode::standalone(KVSTORE, Owner { cluster, node }, consensus, security, request_timeout)
         })
     }
@@ -289,7 +290,8 @@ impl Cluster {
 
     /// The other nodes that serve a group of a sharded cluster and are not known to be down, with the leader first.
     pub(crate) fn other_hosts(&self, group: usize) -> Vec<NodeId> {
-        let (leader, down) = (self.leader(group), self.peers.down());
+        let leader = self.leader(group);
+        let down = self.peers.down();
         let followers = self.members(group).into_iter().filter(|node| Some(*node) != leader);
         leader
             .into_iter()
@@ -363,7 +365,8 @@ impl Cluster {
         if !self.is_redis_cluster() {
             return all.collect();
         }
-        let (own, topology) = (self.settings.node, self.topology(true, listener));
+        let own = self.settings.node;
+        let topology = self.topology(true, listener);
         let master = topology.master_of(own).unwrap_or(own);
         let first_range = |group: &usize| topology.range_at(self.shards.slots(*group).start);
         all.filter(|group| {
@@ -374,7 +377,8 @@ impl Cluster {
 
     /// [`visible_groups`](Self::visible_groups), and those whose master a client may not know; see [`Advertised`].
     pub(crate) fn scanned_groups(&self, listener: ListenerKind) -> Vec<usize> {
-        let (own, visible) = (self.settings.node, self.visible_groups(listener));
+        let own = self.settings.node;
+        let visible = self.visible_groups(listener);
         if !self.is_redis_cluster() {
             return visible;
         }
@@ -393,7 +397,8 @@ impl Cluster {
     /// Records that a client is about to be given `masters`. It will not scan this node unless that is one of them.
     pub(crate) async fn note_advertised(&self, masters: &BTreeSet<NodeId>) {
         if self.advertised.record(masters) && !masters.contains(&self.settings.node) {
-            let (down, ids) = (self.peers.down(), masters.iter().map(NodeId::to_string).collect::<Vec<_>>());
+            let down = self.peers.down();
+            let ids = masters.iter().map(NodeId::to_string).collect::<Vec<_>>();
             let request: Vec<_> =
                 [ADVERTISED_REQUEST].into_iter().chain(ids.iter().map(String::as_bytes)).collect();
             if let Some(master) = masters.difference(&down).next() {
@@ -422,7 +427,8 @@ impl Cluster {
         let mut topology = Topology { down: self.peers.down(), ..Topology::default() };
         topology.addresses.insert(own, self.directory.own_addresses(listener));
         for group in (0..self.replicas.groups()).take(if per_group { usize::MAX } else { 1 }) {
-            let (mut members, leader) = (self.members(group), self.last_leader(group));
+            let mut members = self.members(group);
+            let leader = self.last_leader(group);
             // The map may not list the target of a move yet.
             members.extend(leader.filter(|leader| self.is_elsewhere(group) && !members.contains(leader)));
             for node in &members {

@@ -99,7 +99,8 @@ impl VersionGate {
     /// Returns when all groups are known to be at the newest version, which is final. In a sharded cluster that may
     /// never happen, because an older group can still arrive.
     pub(crate) async fn run(&self, replicas: &Replicas, sharding: &Sharding, peers: &Peers) {
-        let (started, count) = (Instant::now(), replicas.groups());
+        let started = Instant::now();
+        let count = replicas.groups();
         let mut versions = vec![ClusterVersion::FIRST; count];
         let mut rotation = (0..count).cycle();
         let mut ticks = interval(CHECK_INTERVAL);
@@ -122,7 +123,8 @@ impl VersionGate {
             checked.retain(|replica| versions[replica.index] < ClusterVersion::NEWEST);
 
             let is_starting = started.elapsed() <= STARTUP_GRACE;
-            let (mut blocker, mut upgrades) = (None, Vec::new());
+            let mut blocker = None;
+            let mut upgrades = Vec::new();
             for replica in &checked {
                 // A group can move to any node, and every node is a member of the first group.
                 let concerned = replicas.first().into_iter().chain([&**replica]);
@@ -174,7 +176,9 @@ fn next_version(
     active: ClusterVersion,
     members: &[(NodeId, Option<Announcement>)],
 ) -> Result<ClusterVersion, String> {
-    let (mut older, mut unreachable, mut holding) = (Vec::new(), Vec::new(), Vec::new());
+    let mut older = Vec::new();
+    let mut unreachable = Vec::new();
+    let mut holding = Vec::new();
     let mut next = ClusterVersion::NEWEST;
     for (node, announcement) in members {
         match announcement {
@@ -222,7 +226,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_waits_for_a_pending_version_but_not_for_a_blocked_one() {
-        let (gate, limit) = (VersionGate::default(), Duration::from_hours(1));
+        let gate = VersionGate::default();
+        let limit = Duration::from_hours(1);
         assert_eq!(gate.check(ClusterVersion::FIRST), Ok(()));
         assert_eq!(gate.check(ClusterVersion(2)), Err(VersionError::Pending));
         let raise = async {

@@ -85,8 +85,10 @@ impl View {
 
     /// Follows a replica until it ends.
     pub(super) async fn follow(&self, replica: &Replica, platform: &(dyn Platform + 'static)) {
-        let (group, own) = (&self.groups[replica.index], replica.group().node());
-        let (mut leader, mut membership) = (replica.watch_leader(), replica.membership());
+        let group = &self.groups[replica.index];
+        let own = replica.group().node();
+        let mut leader = replica.watch_leader();
+        let mut membership = replica.membership();
         let mut logged = None;
         loop {
             let current = *leader.borrow_and_update();

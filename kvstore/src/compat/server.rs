@@ -192,7 +192,8 @@ pub async fn serve(doors: impl Into<Listeners>, shared: Arc<Shared>, stop: watch
 
 #[deprecated = "use `node::Node`"]
 pub async fn announce(shared: Arc<Shared>) {
-    let (local, view) = (shared.server.cluster.local(), Operators(Arc::clone(&shared.server)));
+    let local = shared.server.cluster.local();
+    let view = Operators(Arc::clone(&shared.server));
     tokio::select! {
         () = shared.server.cluster.maintain_directory() => {}
         () = local.log_warnings(&view) => {}

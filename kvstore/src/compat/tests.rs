@@ -7,7 +7,8 @@ fn the_action_of_a_released_operation_runs_on_a_state() {
     let mut state = State::default();
     let mut run = |code, args: &[&str]| {
         let command = codec::encoded(0, code, args.iter().map(|arg| arg.as_bytes()));
-        let (operands, mut reply) = (codec::decode(&command).unwrap().1, BytesMut::new());
+        let operands = codec::decode(&command).unwrap().1;
+        let mut reply = BytesMut::new();
         let outcome = match known(code).unwrap().action {
             Action::Write(run) => run(&mut state, operands, &mut reply),
             Action::Read(run) => run(&state, operands, &mut reply),

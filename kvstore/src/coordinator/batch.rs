@@ -211,7 +211,9 @@ impl Batch {
                 return false;
             }
         };
-        let (mut lanes, mut replicas, epoch) = (Vec::new(), Vec::new(), self.epoch);
+        let mut lanes = Vec::new();
+        let mut replicas = Vec::new();
+        let epoch = self.epoch;
         for (group, lane) in self.lanes.iter_mut().enumerate() {
             if lane.writes.is_empty() {
                 continue;
@@ -259,7 +261,8 @@ impl Batch {
     pub(crate) async fn submit_reads(&mut self, cluster: &Cluster) {
         let mut submitted = Vec::new();
         for (group, lane) in self.lanes.iter_mut().enumerate().filter(|(_, lane)| lane.needs_reads()) {
-            let (count, reads) = (lane.reads.len(), std::mem::take(&mut lane.reads));
+            let count = lane.reads.len();
+            let reads = std::mem::take(&mut lane.reads);
             let Some(replica) = cluster.replicas.get(group) else {
                 lane.results = vec![Err(Failure::Read(ReadError::Left)); count].into_iter();
                 continue;

@@ -121,7 +121,8 @@ impl Coordinator {
         if !self.cluster.calls.callee(node).is_some_and(|callee| callee.is_connected) {
             return Err(unreachable());
         }
-        let (group, job) = (group.to_string(), encode(job));
+        let group = group.to_string();
+        let job = encode(job);
         let reply =
             self.cluster.calls.call(node, &[JOB_REQUEST, J::NAME.as_bytes(), group.as_bytes(), &job]).await;
         let answer = match reply.map(|reply| Value::take(&mut reply.into())) {

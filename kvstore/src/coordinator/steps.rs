@@ -297,7 +297,8 @@ impl Coordinator {
         if bytes < MIN_COUNTED_BYTES {
             return Ok(None);
         }
-        let (bytes, limit) = (bytes.min(MAX_IN_FLIGHT_BYTES) as u32, self.cluster.settings.request_timeout);
+        let bytes = bytes.min(MAX_IN_FLIGHT_BYTES) as u32;
+        let limit = self.cluster.settings.request_timeout;
         if let Ok(permit) = self.in_flight.try_acquire_many(bytes) {
             return Ok(Some(permit));
         }

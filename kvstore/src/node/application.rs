@@ -30,7 +30,8 @@ use crate::{
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn server(config: Config) -> Server<Arc<Serving>> {
-    let (program, store) = (config.program(), Store { config, bound: Bound::default(), machines: None });
+    let program = config.program();
+    let store = Store { config, bound: Bound::default(), machines: None };
     Server::application(program, store).task(async |serving| serving.run().await)
 }
 
@@ -103,7 +104,9 @@ impl Application for Store {
     /// Applies a change of `--value-cache` first.
     fn open(&mut self, opening: &mut Opening<'_>) -> Result<()> {
         self.config.max_clients = open_files::max_clients(&self.config, opening.groups)?;
-        let (config, engine, startup) = (&self.config, self.config.value_engine()?, opening.startup);
+        let config = &self.config;
+        let engine = self.config.value_engine()?;
+        let startup = opening.startup;
         let failed = |error| Cause::Values(config.data_dir.clone(), error);
         if config.storage.is_durable() {
             startup.begin("preparing the value store", 0);
@@ -156,8 +159,8 @@ async fn serve(
 
 /// A replica that falls behind large writes fills all these queues at once.
 fn fit_queues(settings: &mut paxos::node::Config, cgroup_bytes: u64) {
-    let (share, replica) =
-        (usize::try_from(cgroup_bytes / 64).unwrap_or(usize::MAX).max(4 << 20), &mut settings.replica);
+    let share = usize::try_from(cgroup_bytes / 64).unwrap_or(usize::MAX).max(4 << 20);
+    let replica = &mut settings.replica;
     for bytes in [
         &mut settings.max_inbox_bytes,
         &mut settings.max_unapplied_bytes,

@@ -13,7 +13,8 @@ pub(super) async fn start(
     starting: &Starting,
     machines: Vec<Machine>,
 ) -> Result<Vec<Option<Group>>, Cause> {
-    let (mut groups, stored) = (Vec::new(), starting.node.stored_groups());
+    let mut groups = Vec::new();
+    let stored = starting.node.stored_groups();
     for (id, machine) in (0..).map(GroupId).zip(machines) {
         let is_placed = id.0 > 0 && starting.is_sharded;
         if is_placed && !stored.contains(&id) {

@@ -49,7 +49,8 @@ impl Bound {
         };
         let resp = bind(("--resp", config.resp.as_ref()), ("--tls-resp", config.tls.resp.as_ref()))?;
         // The Sentinel port speaks TLS only if Redis clients have no plaintext port.
-        let (sentinel, none) = (("--sentinel", config.sentinel.as_ref()), ("", None));
+        let sentinel = ("--sentinel", config.sentinel.as_ref());
+        let none = ("", None);
         let sentinel = if config.resp.is_some() { bind(sentinel, none)? } else { bind(none, sentinel)? };
         let bound = Self { resp: resp.plain, tls_resp: resp.tls, sentinel: sentinel.plain.or(sentinel.tls) };
         let is_sentinel_public = config.sentinel_without_password;

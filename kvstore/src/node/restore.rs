@@ -55,9 +55,11 @@ pub(super) fn load_group(
     with_states(config, source, shards, Some(group), &Startup::default(), |mut states| {
         backup::begin_history(&mut states, config.platform.unix_time());
         let state = states.into_iter().nth(group).context("the cluster has no such group")?;
-        let (keys, needed) = (state.totals().keys, used_memory(slice::from_ref(&state), policy));
+        let keys = state.totals().keys;
+        let needed = used_memory(slice::from_ref(&state), policy);
         if policy.evicts() && needed > free_bytes {
-            let (needed, free) = (Size(needed), Size(free_bytes));
+            let needed = Size(needed);
+            let free = Size(free_bytes);
             return Err(Failure::error(format!(
                 "its restored keys use {needed}, but only {free} are free; raise maxmemory"
             )));

@@ -65,7 +65,8 @@ impl Serving {
         tuning.eviction_policy.set(config.max_memory_policy as u64);
         tuning.client_capacity =
             open_files::capacity(&config, starting.groups).ok().map(|clients| clients as u64);
-        let (options, platform) = (config.server.clone(), Arc::clone(&config.platform));
+        let options = config.server.clone();
+        let platform = Arc::clone(&config.platform);
         let server = Arc::new(Server::with_tuning(settings, options, tuning, groups, platform));
         let Server { cluster, services, .. } = &*server;
         let _ = cluster.node.set(starting.local.clone());
@@ -91,7 +92,8 @@ impl Serving {
     /// Never returns.
     pub(super) async fn run(&self) {
         let Server { cluster, services, .. } = &*self.server;
-        let (local, node) = (cluster.local(), cluster.settings.node);
+        let local = cluster.local();
+        let node = cluster.settings.node;
         let shutdown = async {
             services.shutdown.cancelled().await;
             local.request_stop(Stop::Requested("a client sent SHUTDOWN"));

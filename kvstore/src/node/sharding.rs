@@ -31,7 +31,8 @@ impl Sharding {
     ) -> Result<Option<Self>> {
         let cluster = Arc::clone(&server.cluster);
         let Some(replica) = cluster.replicas.get(0).filter(|_| starting.groups > 1) else { return Ok(None) };
-        let (config, quota) = (Arc::new(config.clone()), Arc::clone(&server.services.quota));
+        let config = Arc::new(config.clone());
+        let quota = Arc::clone(&server.services.quota);
         let host = ReplicaHost { config, cluster: Arc::clone(&cluster), quota, feed: feed.clone() };
         let map = starting.place(FirstGroup { replica, map }, host)?.watch();
         cluster.sharding.follow(map.clone());
@@ -41,7 +42,8 @@ impl Sharding {
     }
 
     pub(super) async fn run(&self) {
-        let (mut changes, mut known) = (self.map.clone(), (false, Vec::new()));
+        let mut changes = self.map.clone();
+        let mut known = (false, Vec::new());
         loop {
             let now = self.adapt();
             // Sizes change often, and a notification wakes all blocked clients.
@@ -56,7 +58,8 @@ impl Sharding {
 
     /// Applies the current map. Returns whether the cluster is sharded, and if so the voters of each group.
     fn adapt(&self) -> (bool, Vec<BTreeSet<NodeId>>) {
-        let (is_on, map) = (self.cluster.local().is_sharded(), Arc::clone(&self.map.borrow()));
+        let is_on = self.cluster.local().is_sharded();
+        let map = Arc::clone(&self.map.borrow());
         self.cluster.sharding.set_on(is_on);
         self.feed.publish_only_for(is_on.then_some(self.cluster.settings.node));
         (is_on, map.groups.values().filter(|_| is_on).map(|entry| entry.voters.clone()).collect())

@@ -13,11 +13,13 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns when a group needs a snapshot and has nobody to ask.
 pub(super) async fn watch(cluster: &Cluster, has_seeds: bool) -> Stranded {
-    let (own, started) = (cluster.settings.node, Instant::now());
+    let own = cluster.settings.node;
+    let started = Instant::now();
     loop {
         sleep(INTERVAL).await;
         for replica in cluster.residents() {
-            let (group, members) = (replica.id(), replica.members());
+            let group = replica.id();
+            let members = replica.members();
             if members == [own]
                 && let Some(why) = cluster.value_store().and_then(|store| store.cache.damage(group.0))
             {

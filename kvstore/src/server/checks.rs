@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn unknown_commands_are_quoted_as_in_redis() {
         let error = |line: &str| {
-            let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
+            let mut buffer = format!("{line}\r\n").into_bytes();
+            let mut parser = Parser::default();
             parser.parse(&mut buffer).unwrap();
             unknown_command(parser.command(0, &buffer)).to_string()
         };

@@ -64,7 +64,8 @@ pub(super) async fn serve(
     }
     tracing::debug!(client = connection.session.id, peer = %connection.session.endpoints.peer, "connected");
     let result = connection.run().await;
-    let (client, peer) = (connection.session.id, connection.session.endpoints.peer);
+    let client = connection.session.id;
+    let peer = connection.session.endpoints.peer;
     match result {
         Ok(()) => tracing::debug!(client, "disconnected"),
         Err(Failure::Io(error)) => tracing::debug!(client, %error, "connection lost"),
@@ -143,8 +144,10 @@ impl<'a> Connection<'a> {
     async fn run_until_idle(&mut self) -> Result<ControlFlow<()>, Failure> {
         let handle = Arc::clone(&self.session.handle);
         let mut wakeup = pin!(handle.wakeup.notified());
-        let (mut is_drained, mut drain_deadline) = (false, None);
-        let (mut reservation, limit) = (Reservation::default(), self.env.cluster.settings.request_timeout);
+        let mut is_drained = false;
+        let mut drain_deadline = None;
+        let mut reservation = Reservation::default();
+        let limit = self.env.cluster.settings.request_timeout;
         loop {
             if !self.has_work() {
                 self.parse();
@@ -258,7 +261,8 @@ impl<'a> Connection<'a> {
 
     /// Whether the parsed commands seem to be only the beginning of a pipeline.
     fn expects_more(&self) -> bool {
-        let (commands, bytes) = (self.parser.len(), self.parser.consumed());
+        let commands = self.parser.len();
+        let bytes = self.parser.consumed();
         commands > 0 && bytes < self.socket.input.len() || commands > 1 && bytes >= LONG_PIPELINE_BYTES
     }
 
@@ -353,8 +357,8 @@ impl<'a> Connection<'a> {
     }
 
     fn report_usage(&self, now: Instant) {
-        let (Socket { input, replies, received, .. }, transaction) =
-            (&self.socket, self.pipeline.transaction());
+        let Socket { input, replies, received, .. } = &self.socket;
+        let transaction = self.pipeline.transaction();
         let usage = Usage {
             at: Some(now),
             received: *received,
@@ -372,7 +376,8 @@ impl<'a> Connection<'a> {
 
     /// Counts this client's backlog and queued transaction toward the limit for all clients.
     fn report_backlog(&mut self) {
-        let (unwritten, queued) = (self.socket.replies.bytes.len(), self.pipeline.transaction().bytes());
+        let unwritten = self.socket.replies.bytes.len();
+        let queued = self.pipeline.transaction().bytes();
         let replies = unwritten + self.session.handle.outbox.bytes();
         let has_backlog = replies > 0 || queued > 0;
         if std::mem::replace(&mut self.has_reported_backlog, has_backlog) || has_backlog {

@@ -308,7 +308,8 @@ impl<'a> Context<'a> {
     }
 
     fn help(&mut self) -> HandlerResult {
-        let (reply, command) = (&mut *self.reply, self.spec.name.to_uppercase());
+        let reply = &mut *self.reply;
+        let command = self.spec.name.to_uppercase();
         write::array(reply, 3 + 2 * self.spec.subcommands.len());
         write::simple(reply, &format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
         for Subcommand { name, usage, summary, .. } in self.spec.subcommands {

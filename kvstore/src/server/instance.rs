@@ -65,7 +65,8 @@ impl Server {
     /// Connects the server to the node that runs its groups, for heartbeats and peer messages.
     pub(crate) fn attach(&self, node: Weak<Node>) {
         if let Some(node) = node.upgrade() {
-            let (pubsub, quota) = (Arc::clone(&self.services.pubsub), Arc::clone(&self.services.quota));
+            let pubsub = Arc::clone(&self.services.pubsub);
+            let quota = Arc::clone(&self.services.quota);
             self.cluster.calls.attach(&node, move |from, broadcast| {
                 if !receive_accesses(&quota.memory, &broadcast) {
                     pubsub.receive(from, broadcast);

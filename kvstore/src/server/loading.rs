@@ -45,7 +45,9 @@ async fn answer(incoming: Box<dyn Accepted>, startup: &Startup, _ticket: Ticket)
     let mut parser = Parser::new(Limits { max_command_bytes: MAX_COMMAND_BYTES, ..Limits::default() });
     let mut input = BytesMut::with_capacity(4 << 10);
     while stream.read_buf(&mut input).await? > 0 {
-        let (parsed, stage, mut replies) = (parser.parse(&mut input), startup.stage(), BytesMut::new());
+        let parsed = parser.parse(&mut input);
+        let stage = startup.stage();
+        let mut replies = BytesMut::new();
         for index in 0..parser.len() {
             if is(parser.command(index, &input).get(0), "INFO") {
                 write::bulk(&mut replies, info(&stage).as_bytes());

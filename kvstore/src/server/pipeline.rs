@@ -184,9 +184,11 @@ impl Pipeline {
         if !io.replies.has_capacity() || (is_full && !self.flush(io).await) {
             return false;
         }
-        let (env, args) = (io.env, io.args(position));
+        let env = io.env;
+        let args = io.args(position);
         let Some(spec) = self.look_up(args, io) else { return true };
-        let (call, services) = (Call { spec, position }, env.services);
+        let call = Call { spec, position };
+        let services = env.services;
 
         let mut allowed = Ok(());
         if !services.auth.users.are_known() {
@@ -249,7 +251,8 @@ impl Pipeline {
                 return Some(spec);
             }
             (ConnectionState::Open, None) if checks::is_http(args.get(0)) => {
-                let (client, peer) = (io.session.id, io.session.endpoints.peer);
+                let client = io.session.id;
+                let peer = io.session.endpoints.peer;
                 tracing::warn!(client, %peer, "disconnected a client that sent HTTP: possible cross-protocol attack");
                 io.session.close();
                 return None;
@@ -285,7 +288,8 @@ impl Pipeline {
 
     /// Adds the command to the batch, or runs its handler.
     async fn dispatch(&mut self, call: Call, io: &mut Io<'_>) -> bool {
-        let (env, args) = (io.env, io.args(call.position));
+        let env = io.env;
+        let args = io.args(call.position);
         let run = env.table.resolve(env, call.spec, args);
         if let Run::Group(operation) = run {
             return self.add_to_batch(call, operation, Pending::Batched, io).await;
@@ -330,7 +334,9 @@ impl Pipeline {
         pending: fn(Call, usize) -> Pending,
         io: &mut Io<'_>,
     ) -> bool {
-        let (env, args, is_write) = (io.env, io.args(call.position), operation.is_write());
+        let env = io.env;
+        let args = io.args(call.position);
+        let is_write = operation.is_write();
         let keys = operation.command.keys;
         let read_keys = if is_write { 0 } else { keys.of(args).count().max(1) };
         let group = || env.coordinator.route(env.caller(io.session), keys, args, !is_write).ok();
@@ -488,7 +494,9 @@ impl Pipeline {
         run: Run,
         io: &mut Io<'_>,
     ) -> HandlerResult {
-        let (env, args, may_block) = (io.env, io.args(position), spec.flags.has(Flags::BLOCKING));
+        let env = io.env;
+        let args = io.args(position);
+        let may_block = spec.flags.has(Flags::BLOCKING);
         // An invalidation must not overtake the value that it invalidates.
         let forwards_pushes =
             may_block && !(spec.flags.has(Flags::READONLY) && io.session.tracking.is_some());
@@ -499,8 +507,11 @@ impl Pipeline {
             io.try_flush();
             self.handler_reply = BytesMut::new();
         }
-        let (resp3, handle) = (io.session.resp3, Arc::clone(&io.session.handle));
-        let (local, reply, socket) = (&mut self.local, &mut self.handler_reply, io.stream);
+        let resp3 = io.session.resp3;
+        let handle = Arc::clone(&io.session.handle);
+        let local = &mut self.local;
+        let reply = &mut self.handler_reply;
+        let socket = io.stream;
         let mut context =
             Context { env, session: io.session, local, socket, spec, args, subcommand: "", reply };
         let result = match context.local.retry.check() {
@@ -569,7 +580,8 @@ impl Pipeline {
 
     async fn write_pending(&mut self, io: &mut Io<'_>) -> bool {
         let env = io.env;
-        let (mut elapsed, mut streak) = (self.started.elapsed(), Streak::default());
+        let mut elapsed = self.started.elapsed();
+        let mut streak = Streak::default();
         while self.answered < self.pending.len() && io.replies.has_capacity() {
             let pending = std::mem::replace(&mut self.pending[self.answered], Pending::Ready(QUEUED));
             self.answered += 1;
@@ -636,8 +648,8 @@ impl Pipeline {
                 if matches!(failure, Failure::Departed) {
                     io.session.close();
                 }
-                let (key, listener) =
-                    (call.spec.keys.of(args).next().unwrap_or_default(), io.session.endpoints.listener);
+                let key = call.spec.keys.of(args).next().unwrap_or_default();
+                let listener = io.session.endpoints.listener;
                 self.write_error(io.env.coordinator.explain_for(&failure, group, key, listener), io);
             }
         }

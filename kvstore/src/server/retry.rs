@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn a_pipeline_is_retried_only_if_none_of_it_is_executed() {
-        let (loading, other) = (RequestError::Loading("no leader".into()), RequestError::CrossSlot);
+        let loading = RequestError::Loading("no leader".into());
+        let other = RequestError::CrossSlot;
         let mut guard = RetryGuard::default();
         assert_eq!((guard.filter(other.clone()), guard.check()), (other, Ok(())));
         assert_eq!((guard.filter(loading.clone()), guard.check()), (loading.clone(), Err(loading.clone())));

@@ -35,8 +35,8 @@ impl Role {
         if !is_discovered && cluster.availability.is_serving() {
             return Self::Master;
         }
-        let (own, topology) =
-            (cluster.settings.node, cluster.advertised_topology(per_group, session.endpoints.listener));
+        let own = cluster.settings.node;
+        let topology = cluster.advertised_topology(per_group, session.endpoints.listener);
         if topology.masters().contains(&own) {
             return Self::Master;
         }

@@ -72,7 +72,8 @@ fn echo() -> Vec<u8> {
 
 /// Sends `commands` and `QUIT`, and returns all replies except the one to `QUIT`.
 async fn replies(address: SocketAddr, commands: &str) -> String {
-    let (mut client, mut replies) = (connect(address).await, String::new());
+    let mut client = connect(address).await;
+    let mut replies = String::new();
     client.write_all(format!("{commands}\r\nQUIT\r\n").as_bytes()).await.unwrap();
     client.read_to_string(&mut replies).await.unwrap();
     replies.strip_suffix("+OK\r\n").unwrap().to_owned()
@@ -81,7 +82,8 @@ async fn replies(address: SocketAddr, commands: &str) -> String {
 #[tokio::test]
 async fn a_server_that_stops_answers_what_was_sent_and_closes_its_connections() {
     let (server, address, task) = start(BufferLimits::default()).await;
-    let (mut leaves, mut stays) = (connect(address).await, connect(address).await);
+    let mut leaves = connect(address).await;
+    let mut stays = connect(address).await;
     assert_eq!(server.services.clients.len(), 2);
     leaves.shutdown().await.unwrap();
     assert_eq!(leaves.read(&mut [0]).await.unwrap(), 0);
@@ -105,7 +107,8 @@ async fn a_client_may_send_a_long_pipeline_before_it_reads() {
 #[tokio::test]
 async fn only_the_client_that_never_reads_is_disconnected() {
     let (server, address, _) = start(BufferLimits { all_clients: 1 << 20, ..BufferLimits::default() }).await;
-    let (mut other, mut client) = (connect(address).await, connect(address).await);
+    let mut other = connect(address).await;
+    let mut client = connect(address).await;
     while client.write_all(&echo().repeat(100)).await.is_ok() {}
     ping(&mut other).await;
     let clients = &server.services.clients;
@@ -115,7 +118,9 @@ async fn only_the_client_that_never_reads_is_disconnected() {
 #[tokio::test]
 async fn a_protocol_error_reaches_a_client_that_is_still_sending() {
     let (_, address, _) = start(BufferLimits::default()).await;
-    let (mut client, bytes, mut reply) = (connect(address).await, 20 << 20, String::new());
+    let mut client = connect(address).await;
+    let bytes = 20 << 20;
+    let mut reply = String::new();
     let command = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${bytes}\r\n").into_bytes();
     client.write_all(&[command, vec![b'x'; bytes + 2]].concat()).await.unwrap();
     client.read_to_string(&mut reply).await.unwrap();

@@ -283,9 +283,12 @@ mod tests {
         let blocked = BlockedClients::new(Arc::default());
         let wait = |awaited| blocked.enqueue(0, [&b"k"[..], b"other", b"k"], awaited);
         let group = |name: &'static str| Awaited::ConsumerGroup(name.into());
-        let (first, second) = (wait(Awaited::List), wait(Awaited::List));
-        let (sorted, readers) = (wait(Awaited::SortedSet), [(); 2].map(|()| wait(Awaited::Stream)));
-        let (one, other) = ([(); 2].map(|()| wait(group("one"))), wait(group("other")));
+        let first = wait(Awaited::List);
+        let second = wait(Awaited::List);
+        let sorted = wait(Awaited::SortedSet);
+        let readers = [(); 2].map(|()| wait(Awaited::Stream));
+        let one = [(); 2].map(|()| wait(group("one")));
+        let other = wait(group("other"));
         blocked.wake(Classes::LIST, 0, &KEY);
         assert!(is_woken(&first) && !is_woken(&second) && !is_woken(&sorted));
         blocked.wake(Classes::STREAM, 0, &KEY);

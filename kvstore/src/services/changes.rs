@@ -63,8 +63,8 @@ pub(super) async fn copy_to_all(cluster: &Cluster, coordinator: &Coordinator) ->
 /// Completes the copies that a node left unfinished because it failed or found no leader. The first group's
 /// leader checks all groups, because another group's leader may have left the first group.
 pub(super) async fn repair(cluster: &Cluster, coordinator: &Coordinator, stored: &Settings) {
-    let (mut replicas, leads_first) =
-        (cluster.residents(), cluster.replicas.first().is_some_and(Replica::is_leader));
+    let mut replicas = cluster.residents();
+    let leads_first = cluster.replicas.first().is_some_and(Replica::is_leader);
     replicas.retain(|replica| leads_first || replica.is_leader());
     let repair = |replica: Arc<Replica>| async move {
         let required = stored.clone();
@@ -78,8 +78,8 @@ pub(super) async fn repair(cluster: &Cluster, coordinator: &Coordinator, stored:
 
 /// Returns whether the group has executed the proposal.
 async fn copy(coordinator: &Coordinator, stored: &Settings, group: usize) -> bool {
-    let (operation, operands) =
-        (&op::CONFIGURE_CHANGES, ChangeSettings::of(stored).operands(stored.revision(), group));
+    let operation = &op::CONFIGURE_CHANGES;
+    let operands = ChangeSettings::of(stored).operands(stored.revision(), group);
     coordinator.wait_until_ready(operation, operands.len()).await;
     if coordinator.admit(operation, operands.len()).is_err() {
         return false;

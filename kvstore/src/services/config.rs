@@ -210,7 +210,8 @@ impl Config {
 
     /// Overrides a setting on this node, or with `None` returns it to its initial value.
     fn apply(&self, state: &mut State, setting: &Setting, value: Option<&str>) {
-        let (name, initial) = (setting.name, self.initial.get(setting.name).map_or("", String::as_str));
+        let name = setting.name;
+        let initial = self.initial.get(setting.name).map_or("", String::as_str);
         setting.apply(&self.tuning, value.unwrap_or(initial));
         if name == "maxmemory" && value.is_none() {
             // The container may have been resized since startup.

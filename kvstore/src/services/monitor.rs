@@ -72,7 +72,8 @@ impl Monitors {
     #[cold]
     fn send<'a>(&self, database: u8, origin: &dyn Display, args: impl Iterator<Item = &'a [u8]>) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+        let seconds = now.as_secs();
+        let micros = now.subsec_micros();
         let mut line = format!("+{seconds}.{micros:06} [{database} {origin}]");
         args.for_each(|arg| quote(&mut line, arg));
         let line = Bytes::from(line + "\r\n");

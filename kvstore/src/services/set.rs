@@ -65,7 +65,8 @@ impl Services {
         access: &AccessOptions,
     ) -> Self {
         let filter = Arc::new(EventFilter::default());
-        let (clients, pubsub) = (Arc::new(Clients::new(tuning.clone())), Arc::new(PubSub::default()));
+        let clients = Arc::new(Clients::new(tuning.clone()));
+        let pubsub = Arc::new(PubSub::default());
         let blocked = Arc::new(BlockedClients::new(filter.clone()));
         let tracking =
             Arc::new(Tracking::new(filter.clone(), clients.clone(), tuning.max_tracked_keys.clone()));

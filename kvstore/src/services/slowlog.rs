@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn long_commands_are_truncated_and_passwords_are_recognized() {
         let parsed = |line: &str, check: fn(Args<'_>)| {
-            let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
+            let mut buffer = format!("{line}\r\n").into_bytes();
+            let mut parser = Parser::default();
             parser.parse(&mut buffer).unwrap();
             check(parser.command(0, &buffer));
         };

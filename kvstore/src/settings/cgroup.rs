@@ -28,7 +28,8 @@ pub(crate) fn memory_limit() -> Option<u64> {
 pub(crate) fn anonymous_bytes() -> Option<u64> {
     let statm = fs::read_to_string("/proc/self/statm").ok()?;
     let mut pages = statm.split_ascii_whitespace().skip(1).map(|field| field.parse::<u64>().ok());
-    let (resident, file_backed) = (pages.next()??, pages.next()??);
+    let resident = pages.next()??;
+    let file_backed = pages.next()??;
     Some(resident.saturating_sub(file_backed) * rustix::param::page_size() as u64)
 }
 

@@ -307,7 +307,8 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_defaults_are_valid_and_canonical() {
-        let (mut names, tuning) = (BTreeSet::new(), Tuning::default());
+        let mut names = BTreeSet::new();
+        let tuning = Tuning::default();
         for setting in Setting::all().filter(|setting| !matches!(setting.effect, Effect::Startup)) {
             assert!(setting.names().all(|name| names.insert(name)), "{}", setting.name);
             let checked = setting.check(setting.default).unwrap();

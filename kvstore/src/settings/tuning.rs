@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn the_client_memory_limit_is_a_size_a_share_of_maxmemory_or_absent() {
-        let (tuning, setting) = (Tuning::default(), Setting::find(b"maxmemory-clients").unwrap());
+        let tuning = Tuning::default();
+        let setting = Setting::find(b"maxmemory-clients").unwrap();
         for (max_memory, value, limit) in [
             (0, "0", u64::MAX),
             (0, "10%", u64::MAX),

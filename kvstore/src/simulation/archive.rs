@@ -85,7 +85,8 @@ impl Archive {
 
     /// A file takes the place of the directory for a while, so every request fails.
     async fn cause_outage(&self, world: &World) {
-        let (root, away) = (self.root(), self.directory.path().join("away"));
+        let root = self.root();
+        let away = self.directory.path().join("away");
         world.event(format_args!("the object store is down"));
         let moved = fs::create_dir_all(&root).and_then(|()| fs::rename(&root, &away));
         moved.and_then(|()| fs::write(&root, "")).expect("a writable directory");
@@ -134,7 +135,8 @@ impl Archive {
     /// Restores the latest point and some of the reported ones, each as a new cluster.
     pub(super) async fn check(&self, cluster: &Cluster, ledger: &Ledger) -> Result<(), String> {
         self.wait_until_current(cluster).await?;
-        let (world, reported) = (&cluster.world, self.reported.take());
+        let world = &cluster.world;
+        let reported = self.reported.take();
         for (counter, value) in ledger.0.iter().zip(self.restore(world, ledger, "latest").await?) {
             counter
                 .check(value, counter.acknowledged())

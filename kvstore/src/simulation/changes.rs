@@ -93,7 +93,8 @@ async fn read(cluster: &Cluster, name: &str, mut position: Position) -> Result<O
         Err(_) => return Ok(Some(position)),
     };
     for change in items(&reply).iter().flat_map(|stream| items(&items(stream)[1])) {
-        let (mut next, fields) = (parse_id(&items(change)[0]), items(&items(change)[1]));
+        let mut next = parse_id(&items(change)[0]);
+        let fields = items(&items(change)[1]);
         next.value = fields
             .chunks(2)
             .find(|it| it[0].to_text() == "value")

@@ -67,7 +67,8 @@ struct State {
 impl Cluster {
     /// No node is running yet.
     pub(super) fn new(world: Arc<World>, urls: Urls) -> Self {
-        let (count, members) = (world.plan.voters + SPARES, (1..=world.plan.voters).collect::<BTreeSet<_>>());
+        let count = world.plan.voters + SPARES;
+        let members = (1..=world.plan.voters).collect::<BTreeSet<_>>();
         let connected = Arc::clone(&world);
         let target = Target::new(count as usize, CLIENT_SLOWDOWN, move |node| {
             let end = connected.network.connect(node as u64, Port::Resp);
@@ -200,7 +201,8 @@ impl Cluster {
         }
         lock(&self.state).down_since.remove(&node);
         self.world.event(format_args!("node {node} starts"));
-        let (disk, refusal) = (self.disk(node), lock(&self.state).refusals.get(&node).copied());
+        let disk = self.disk(node);
+        let refusal = lock(&self.state).refusals.get(&node).copied();
         let unit = Unit {
             world: Arc::clone(&self.world),
             processes: Arc::clone(&self.processes),
@@ -224,9 +226,11 @@ impl Cluster {
     }
 
     fn config(&self, node: u64, disk: &Disk) -> Config {
-        let (plan, state) = (&self.world.plan, lock(&self.state));
+        let plan = &self.world.plan;
+        let state = lock(&self.state);
         let mut config = Config::new(node, disk.path());
-        let (is_automatic, is_joining) = (plan.has(Feature::Automatic), state.joining.contains(&node));
+        let is_automatic = plan.has(Feature::Automatic);
+        let is_joining = state.joining.contains(&node);
         let restore = self.urls.restore.clone().filter(|_| !is_joining);
         if is_automatic && restore.is_none() {
             config.peer = Some(Port::Peer.address(node));

@@ -29,8 +29,10 @@ pub(super) async fn disturb(cluster: &Cluster, end: Instant) {
 }
 
 async fn begin(cluster: &Cluster, disturbance: Disturbance, unreliable_clock: u64) {
-    let (world, members) = (&cluster.world, cluster.shuffled_members());
-    let (node, other) = (members[0], members[1]);
+    let world = &cluster.world;
+    let members = cluster.shuffled_members();
+    let node = members[0];
+    let other = members[1];
     match disturbance {
         Disturbance::Partition => {
             let side = &members[..fastrand::usize(1..=members.len() / 2)];

@@ -61,7 +61,9 @@ impl Feature {
 
     /// A random combination. Some seeds choose few features, and others nearly all.
     pub(super) fn choose(random: &mut Rng) -> Vec<Self> {
-        let (mut candidates, mut chosen, share) = (ALL, Vec::new(), random.f64());
+        let mut candidates = ALL;
+        let mut chosen = Vec::new();
+        let share = random.f64();
         random.shuffle(&mut candidates);
         for feature in candidates {
             // A sharded run is long, and a service has little to combine.

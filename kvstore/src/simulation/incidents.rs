@@ -34,7 +34,8 @@ pub(super) async fn cause_incidents(
     archive: &Archive,
     end: Instant,
 ) -> Result<(), String> {
-    let (plan, risk) = (&cluster.world.plan, Mutex::new(()));
+    let plan = &cluster.world.plan;
+    let risk = Mutex::new(());
     let cause = async |incident| {
         if fastrand::u8(..3) > 0 {
             pause(0..2_000).await;
@@ -100,7 +101,8 @@ fn some_members(cluster: &Cluster) -> Vec<u64> {
 
 /// Some nodes stop together, and return one by one.
 async fn outage(cluster: &Cluster) {
-    let (nodes, how) = (some_members(cluster), Stop::any());
+    let nodes = some_members(cluster);
+    let how = Stop::any();
     join_all(nodes.iter().map(|node| cluster.stop_node(*node, how))).await;
     if nodes.len() == cluster.members().len() {
         cluster.world.reach("all nodes are down");
@@ -147,7 +149,8 @@ async fn restore_again(cluster: &Cluster) -> Result<(), String> {
 /// the rest are down.
 async fn damage_values(cluster: &Cluster) -> Result<(), String> {
     cluster.wait_until_ready().await?;
-    let (world, members) = (&cluster.world, cluster.shuffled_members());
+    let world = &cluster.world;
+    let members = cluster.shuffled_members();
     let mut tiered = members
         .iter()
         .copied()
@@ -200,7 +203,8 @@ async fn damage_values(cluster: &Cluster) -> Result<(), String> {
 }
 
 async fn fill_disks(cluster: &Cluster) {
-    let (nodes, space) = (some_members(cluster), if fastrand::bool() { Space::Low } else { Space::Full });
+    let nodes = some_members(cluster);
+    let space = if fastrand::bool() { Space::Low } else { Space::Full };
     cluster.world.event(format_args!("the disks of nodes {nodes:?} are {space:?}"));
     nodes.iter().for_each(|node| cluster.disk(*node).set_space(space));
     for node in nodes {

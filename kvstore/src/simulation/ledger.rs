@@ -85,7 +85,8 @@ impl Counter {
 
     /// Returns whether it was acknowledged.
     async fn increment(&self, cluster: &Cluster, node: u64) -> Result<bool, String> {
-        let (after, least) = (cluster.processes.applied(self.group), self.acknowledged() + 1);
+        let after = cluster.processes.applied(self.group);
+        let least = self.acknowledged() + 1;
         *self.sent.borrow_mut() += 1;
         let value = match cluster.send(node, &format!("INCR {}", self.key)).await {
             Ok(Value::Integer(value)) => value,
@@ -127,7 +128,8 @@ impl Counter {
 
     /// A restored group begins with one voter, which must not acknowledge a write.
     fn check_voters(&self, cluster: &Cluster) -> Result<(), String> {
-        let (plan, replicas) = (&cluster.world.plan, cluster.processes.replicas(self.group));
+        let plan = &cluster.world.plan;
+        let replicas = cluster.processes.replicas(self.group);
         let voters =
             replicas.iter().map(|it| it.membership().borrow().voters().count()).max().unwrap_or_default();
         if plan.has(Feature::Restore) && voters as u64 <= plan.voters / 2 {

@@ -53,7 +53,8 @@ impl Cluster {
 
     /// Repeats a request at random members until it has succeeded.
     pub(super) async fn administer(&self, action: Action) -> Result<(), String> {
-        let (goal, request) = (format!("{action:?}"), action.into());
+        let goal = format!("{action:?}");
+        let request = action.into();
         self.world.event(format_args!("{goal}"));
         eventually(&goal, async || self.request(self.any_member(), &request).await).await
     }

@@ -41,7 +41,8 @@ fn connect(cluster: &Cluster, node: u64) -> End {
 
 /// Checks the replies to a pipeline, and returns how many whole round trips it took.
 async fn exchange(client: &mut End, commands: &str, expected: &str) -> u128 {
-    let (began, mut replies) = (Instant::now(), vec![0; expected.len()]);
+    let began = Instant::now();
+    let mut replies = vec![0; expected.len()];
     client.write_all(commands.as_bytes()).await.unwrap();
     client.read_exact(&mut replies).await.unwrap();
     assert!(replies == expected.as_bytes(), "{}", replies.escape_ascii());
@@ -56,7 +57,8 @@ fn bulk(number: usize) -> String {
 #[ignore = "slow"]
 async fn ten_thousand_writes_take_two_round_trips_and_as_many_reads_take_one() {
     let (cluster, leader) = distant_cluster().await;
-    let (mut client, value) = (connect(&cluster, leader), "v".repeat(100));
+    let mut client = connect(&cluster, leader);
+    let value = "v".repeat(100);
     let writes = format!("SET key {value}\r\n").repeat(10_000);
     assert_eq!(exchange(&mut client, &writes, &"+OK\r\n".repeat(10_000)).await, 2);
     let values = format!("$100\r\n{value}\r\n").repeat(10_000);
@@ -72,7 +74,8 @@ async fn ten_thousand_writes_take_two_round_trips_and_as_many_reads_take_one() {
 #[ignore = "slow"]
 async fn five_thousand_reads_between_writes_take_one_round_trip() {
     let (cluster, leader) = distant_cluster().await;
-    let (mut commands, mut replies) = (String::new(), String::new());
+    let mut commands = String::new();
+    let mut replies = String::new();
     for number in 1..=5_000 {
         write!(commands, "INCR key\r\nGET key\r\n").unwrap();
         write!(replies, ":{number}\r\n{}", bulk(number)).unwrap();
@@ -83,7 +86,8 @@ async fn five_thousand_reads_between_writes_take_one_round_trip() {
 #[tokio::test(start_paused = true)]
 async fn writes_that_may_return_large_values_are_committed_in_small_batches() {
     let (cluster, leader) = distant_cluster().await;
-    let (commands, replies) = ("GETSET key 0\r\n".repeat(2_500), bulk(0).repeat(2_500));
+    let commands = "GETSET key 0\r\n".repeat(2_500);
+    let replies = bulk(0).repeat(2_500);
     assert_eq!(exchange(&mut connect(&cluster, leader), &commands, &replies).await, 3);
 }
 

@@ -102,15 +102,16 @@ impl FormatTime for VirtualTime {
 
 /// Ends at the first violation.
 async fn exercise(world: &Arc<World>) -> Result<(), String> {
-    let (plan, archive) = (&world.plan, Archive::new());
+    let plan = &world.plan;
+    let archive = Archive::new();
     let origin =
         if plan.has(Feature::Restore) { Some(Archive::of_earlier_cluster(plan).await?) } else { None };
     let urls = Urls {
         archive: plan.has(Feature::Archive).then(|| archive.url()),
         restore: origin.as_ref().map(|origin| (origin.url(), RestorePoint::default())),
     };
-    let (cluster, ledger) =
-        (&Cluster::new(Arc::clone(world), urls), Ledger::new(plan, origin.is_some().into()));
+    let cluster = &Cluster::new(Arc::clone(world), urls);
+    let ledger = Ledger::new(plan, origin.is_some().into());
     let consumers = Consumers::new(&ledger);
     let follow = async {
         if plan.has(Feature::ChangeStream) { consumers.follow(cluster).await } else { pending().await }
@@ -187,7 +188,8 @@ async fn inject_faults(cluster: &Cluster, archive: &Archive) -> Result<(), Strin
 
 /// Starts a workload. The future stops it and checks its history.
 fn start(cluster: &Cluster, workload: Workload) -> LocalBoxFuture<'_, Result<String, String>> {
-    let (target, plan) = (&cluster.target, &cluster.world.plan);
+    let target = &cluster.target;
+    let plan = &cluster.world.plan;
     match workload {
         Workload::Registers => {
             let registers = Registers::start(target, plan.seed);
@@ -225,7 +227,8 @@ async fn write(cluster: &Cluster, node: u64) -> Result<(), String> {
 
 /// All members have every group in the same state, raise no alarm, and are within the memory limit.
 async fn compare_replicas(cluster: &Cluster) -> Result<(), String> {
-    let (plan, mut states) = (&cluster.world.plan, BTreeMap::new());
+    let plan = &cluster.world.plan;
+    let mut states = BTreeMap::new();
     for node in cluster.members_with_data() {
         let report: Report = cluster.status(node).await?;
         if !report.ready || !report.alarms.is_empty() || report.groups.len() != usize::from(plan.groups) {

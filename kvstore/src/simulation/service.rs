@@ -73,7 +73,8 @@ async fn accept(listeners: ListenerSet, clients: Clients<Replica<Counter>>) {
 }
 
 async fn answer(client: Box<dyn Accepted>, counter: Handle<Counter>) -> io::Result<()> {
-    let (mut connection, mut input) = (client.establish().await?, BytesMut::new());
+    let mut connection = client.establish().await?;
+    let mut input = BytesMut::new();
     while connection.read_buf(&mut input).await? > 0 {
         while let Some(Value::Array(words)) = Value::take(&mut input).map_err(io::Error::other)? {
             let result = match &*words[0].to_text() {

@@ -107,7 +107,8 @@ async fn show(cluster: &Cluster) -> Result<PlacementReport, String> {
 /// Waits until the running members share the replicas evenly, and checks that it stays so.
 async fn settle(cluster: &Cluster) -> Result<(), String> {
     let settled = async || {
-        let (report, members) = (show(cluster).await?, cluster.members());
+        let report = show(cluster).await?;
+        let members = cluster.members();
         let loads: Vec<_> =
             report.nodes.iter().filter(|it| members.contains(&it.id)).map(|it| it.replicas).collect();
         let is_even = loads.len() == members.len()

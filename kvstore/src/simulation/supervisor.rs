@@ -60,7 +60,8 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) fn start(unit: Unit) -> Self {
-        let (current, stop) = (Arc::default(), CancellationToken::new());
+        let current = Arc::default();
+        let stop = CancellationToken::new();
         let task = tokio::spawn(unit.clone().supervise(Arc::clone(&current), stop.clone()));
         Self { unit, current, stop, task }
     }
@@ -92,7 +93,8 @@ impl Unit {
             *lock(&current) = Some(process.clone());
             let mut config = self.config.clone();
             config.platform = Arc::new(process.clone());
-            let (settings, plan) = (config.for_server(), &self.world.plan);
+            let settings = config.for_server();
+            let plan = &self.world.plan;
             let ending = match (plan.has(Feature::Service), plan.is_witness(node)) {
                 (false, false) => {
                     let observe =
@@ -135,7 +137,8 @@ impl Unit {
         observe: fn(&R) -> Option<Program>,
         stop: &CancellationToken,
     ) -> Result<admin::Stop, Failure> {
-        let (node, requested) = (self.config.id, || admin::Stop::Requested("a signal"));
+        let node = self.config.id;
+        let requested = || admin::Stop::Requested("a signal");
         let Some(started) = stop.run_until_cancelled(Box::pin(server.start(settings))).await else {
             return Ok(requested());
         };

@@ -77,7 +77,8 @@ fn every_supported_pair_of_features_keeps_every_guarantee() {
 
 /// Runs seeds until every situation has occurred, and the features of each pair have been used together.
 fn cover(mut pairs: Vec<[Feature; 2]>) {
-    let (mut situations, mut plans) = (SITUATIONS.to_vec(), (0..).map(Plan::new));
+    let mut situations = SITUATIONS.to_vec();
+    let mut plans = (0..).map(Plan::new);
     for _ in 0..MAX_SEEDS {
         // Of the next plans, the one that promises the most.
         let promise = |plan: &Plan| {

@@ -207,7 +207,8 @@ mod tests {
     #[test]
     fn a_store_on_another_disk_is_set_aside_put_back_and_removed() {
         let [data_dir, disk] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let (directory, file) = (ValueDirectory::new(data_dir.path()), disk.path().join("blobs.redb"));
+        let directory = ValueDirectory::new(data_dir.path());
+        let file = disk.path().join("blobs.redb");
         symlink(disk.path(), directory.store(Engine::Redb)).unwrap();
         fs::write(&file, "old").unwrap();
         directory.set_aside(Engine::Redb).unwrap();
@@ -288,7 +289,8 @@ mod tests {
     fn the_store_of_a_plugin_is_recognized_with_and_without_the_plugin() {
         static MINE: BlobPlugin = BlobPlugin::new("mine", |_| Ok(Arc::new(MemoryBlobs::new())));
         static PLUGINS: Plugins = Plugins::new(&[&MINE]);
-        let (data_dir, engine) = (tempfile::tempdir().unwrap(), Engine::Plugin(&MINE));
+        let data_dir = tempfile::tempdir().unwrap();
+        let engine = Engine::Plugin(&MINE);
         let directory = ValueDirectory::new(data_dir.path());
         engine.open(&directory.store(engine)).unwrap();
         let error = directory.engine(Plugins::default()).unwrap_err().to_string();

@@ -78,8 +78,10 @@ impl ValueStore {
 
     pub(crate) fn report(&self) -> ValueCacheReport {
         let samples = self.samples();
-        let (now, then) = (self.cache.stats(), samples.stats.front().copied().unwrap_or_default());
-        let (hits, misses) = (now.hits.saturating_sub(then.hits), now.misses.saturating_sub(then.misses));
+        let now = self.cache.stats();
+        let then = samples.stats.front().copied().unwrap_or_default();
+        let hits = now.hits.saturating_sub(then.hits);
+        let misses = now.misses.saturating_sub(then.misses);
         ValueCacheReport {
             engine: self.engine.name().into(),
             capacity_bytes: now.capacity,
@@ -93,7 +95,8 @@ impl ValueStore {
     }
 
     pub(crate) fn expose(&self, to: &mut Exposition) {
-        let (stats, file_bytes) = (self.cache.stats(), self.samples().file_bytes);
+        let stats = self.cache.stats();
+        let file_bytes = self.samples().file_bytes;
         for (name, help, value) in [
             ("kvstore_value_cache_capacity_bytes", "The --value-cache setting", stats.capacity),
             ("kvstore_value_cache_resident_bytes", "Values in the cache", stats.resident_bytes),

@@ -60,7 +60,8 @@ impl Cluster {
     fn allocations(&self, clients: usize, pipeline: usize, command: &[u8], reply: &[u8]) -> f64 {
         const ROUNDS: usize = 30;
         let exchange = |rounds| {
-            let (request, reply) = (command.repeat(pipeline), reply.repeat(pipeline));
+            let request = command.repeat(pipeline);
+            let reply = reply.repeat(pipeline);
             self.runtime.block_on(exchange(self.leader, clients, rounds, &request, &reply));
         };
         // Subtracting two runs cancels the cost of connecting.
@@ -75,7 +76,8 @@ async fn started() -> (SocketAddr, Vec<Node>, watch::Sender<bool>) {
     let voters = transports.iter().map(|(id, tcp)| Member::voter(NodeId(*id), tcp.local_addr().to_string()));
     let membership = Membership::new(voters);
     let stop = watch::Sender::new(false);
-    let (mut nodes, mut served) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut served = Vec::new();
     for (id, transport) in transports {
         let owner = Owner { cluster: ClusterId::from_name("hot path"), node: NodeId(id) };
         let config = Config { storage_thread: false, ..Config::default() };
@@ -114,7 +116,8 @@ async fn exchange(server: SocketAddr, clients: usize, rounds: usize, request: &[
     for _ in 0..clients {
         let mut stream = TcpStream::connect(server).await.unwrap();
         stream.set_nodelay(true).unwrap();
-        let (request, reply) = (request.to_vec(), reply.to_vec());
+        let request = request.to_vec();
+        let reply = reply.to_vec();
         exchanges.push(tokio::spawn(async move {
             let mut got = vec![0; reply.len()];
             for _ in 0..rounds {
@@ -160,7 +163,8 @@ fn many_large_replies_are_never_in_memory_at_once() {
     let cluster = Cluster::start();
     let set = format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n${VALUE_BYTES}\r\n");
     let set = [set.as_bytes(), &vec![b'v'; VALUE_BYTES], b"\r\n"].concat();
-    let (get, get_large) = ("*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n", "*2\r\n$3\r\nGET\r\n$5\r\nlarge\r\n");
+    let get = "*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n";
+    let get_large = "*2\r\n$3\r\nGET\r\n$5\r\nlarge\r\n";
     let reply_bytes = format!("${VALUE_BYTES}\r\n\r\n").len() + VALUE_BYTES;
     let mut stream = cluster.runtime.block_on(async {
         let mut stream = TcpStream::connect(cluster.leader).await.unwrap();

@@ -15,7 +15,8 @@ fn trace(cluster: &Cluster, node: usize, flags: &[&str], work: impl FnOnce()) ->
     if !kvstore_testkit::has_tool("strace") {
         return None;
     }
-    let (mut strace, output) = (Command::new("strace"), cluster.directory.path().join("calls"));
+    let mut strace = Command::new("strace");
+    let output = cluster.directory.path().join("calls");
     strace.args(flags).args(["-p", &cluster.pid(node).to_string(), "-o"]).arg(&output);
     let mut strace = strace.stderr(Stdio::piped()).spawn().unwrap();
     let mut stderr = BufReader::new(strace.stderr.take().unwrap()).lines();

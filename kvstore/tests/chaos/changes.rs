@@ -110,7 +110,8 @@ async fn read_in_group(mut client: Roaming) -> Vec<Change> {
 
 /// Returns the counters as of the write to `end`.
 fn replay(changes: &[Change]) -> String {
-    let (mut counters, mut revision) = (BTreeMap::new(), 0);
+    let mut counters = BTreeMap::new();
+    let mut revision = 0;
     for (Change { id, fields }, sequence) in changes.iter().zip(1..) {
         assert!(id.ends_with(&format!("-{sequence}")), "change {sequence} has the ID {id}");
         let previous = std::mem::replace(&mut revision, fields["revision"].parse::<u64>().unwrap());
@@ -126,7 +127,8 @@ fn replay(changes: &[Change]) -> String {
 }
 
 async fn consume_under_faults(nodes: &mut Nodes, nemesis: &mut Nemesis) {
-    let (target, is_over) = (Target::tcp(nodes.resp()), Cell::new(false));
+    let target = Target::tcp(nodes.resp());
+    let is_over = Cell::new(false);
     let client = |node| Roaming { target: target.clone(), node, client: None };
     client(0).call("CONFIG SET change-stream-keys * change-stream-max-value 100").await;
     let faults = async {
@@ -164,7 +166,8 @@ fn consumers_see_every_change_once_and_in_order() {
     let seed = search::seed(6);
     let limit = Duration::from_secs(search::length(8)) + 4 * TIMEOUT;
     block_on(async {
-        let (mut directory, mut nemesis) = (directory(), Nemesis::new(seed));
+        let mut directory = directory();
+        let mut nemesis = Nemesis::new(seed);
         println!("seed {seed}; a failure keeps {}", directory.path().display());
         directory.disable_cleanup(true);
         let mut nodes = Nodes::start(NODES, 0, directory.path(), STORAGE).await;

@@ -93,7 +93,8 @@ async fn carry(from: TcpStream, target: String, mut condition: watch::Receiver<C
         return;
     };
     let _ = (from.set_nodelay(true), to.set_nodelay(true));
-    let ((from_read, from_write), (to_read, to_write)) = (from.into_split(), to.into_split());
+    let (from_read, from_write) = from.into_split();
+    let (to_read, to_write) = to.into_split();
     tokio::select! {
         () = pump(from_read, to_write, condition.clone()) => {}
         () = pump(to_read, from_write, condition.clone()) => {}

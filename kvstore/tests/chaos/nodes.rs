@@ -42,7 +42,9 @@ impl Nodes {
         let ports = free_ports(size * 3);
         let mut addresses = ports.into_iter().map(|port| format!("{HOST}:{port}"));
         let mut take = || -> Vec<String> { addresses.by_ref().take(size).collect() };
-        let (peers, resp, http) = (take(), take(), take());
+        let peers = take();
+        let resp = take();
+        let http = take();
         let mut nodes = Self {
             directory: directory.to_owned(),
             storage: storage.to_owned(),
@@ -77,7 +79,8 @@ impl Nodes {
     /// Starts a node that joins through the current members.
     pub(crate) fn join(&mut self, node: usize) {
         let seeds: Vec<&str> = self.members.iter().map(|seed| self.peer(*seed)).collect();
-        let (seeds, peer) = (seeds.join(","), self.peer(node).to_owned());
+        let seeds = seeds.join(",");
+        let peer = self.peer(node).to_owned();
         self.spawn(node, &["--join", &seeds, "--peer", &peer]);
         self.members.push(node);
     }
@@ -117,7 +120,8 @@ impl Nodes {
     }
 
     fn spawn(&mut self, node: usize, flags: &[&str]) {
-        let (id, data_dir) = (node.to_string(), self.data_dir(node).display().to_string());
+        let id = node.to_string();
+        let data_dir = self.data_dir(node).display().to_string();
         let mut command = kvstore(&["serve", "--id", &id]);
         command
             .args(flags)

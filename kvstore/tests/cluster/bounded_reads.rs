@@ -72,7 +72,8 @@ fn a_pipeline_that_is_ordered_per_key_shares_entries_across_groups() {
         let status = cluster.status(1).unwrap();
         status["groups"].as_array().unwrap().iter().map(|group| group["chosen"].as_u64().unwrap()).sum()
     };
-    let (mut client, mut pipeline) = (cluster.connect(1), redis::pipe());
+    let mut client = cluster.connect(1);
+    let mut pipeline = redis::pipe();
     for key in 0..1_000 {
         pipeline.cmd("INCR").arg(key % 500);
     }

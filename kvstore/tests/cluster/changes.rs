@@ -66,7 +66,8 @@ fn refresh(client: &mut Connection, copy: &mut Fields, key: &str) {
 }
 
 fn scan(client: &mut Connection) -> Fields {
-    let (mut copy, mut cursor) = (Fields::new(), 0_u64);
+    let mut copy = Fields::new();
+    let mut cursor = 0_u64;
     loop {
         let keys: Vec<String>;
         (cursor, keys) = ask(client, &format!("SCAN {cursor}"));
@@ -106,7 +107,8 @@ fn transfer(client: &mut Connection) {
 fn a_copy_that_is_taken_under_load_and_then_follows_is_consistent() {
     let (cluster, mut client) = recording(3, &["--groups", "3"]);
     (0..60).for_each(|_| transfer(&mut client));
-    let (is_over, started) = (&AtomicBool::new(false), Instant::now());
+    let is_over = &AtomicBool::new(false);
+    let started = Instant::now();
     let (mut copy, mut positions) = thread::scope(|scope| {
         for mut writer in [2, 3].map(|node| cluster.connect(node)) {
             scope.spawn(move || {
@@ -224,7 +226,8 @@ fn the_setting_is_rejected_before_cluster_version_5_and_while_a_key_has_the_name
 #[test]
 fn a_full_cache_keeps_its_stream_and_reports_every_eviction() {
     let (_cluster, mut client) = recording(1, &["--max-memory", "1mb", "--max-memory-policy", "allkeys-lru"]);
-    let (mut positions, mut copy) = (positions(&mut client), Fields::new());
+    let mut positions = positions(&mut client);
+    let mut copy = Fields::new();
     (0..50).for_each(|key| ask(&mut client, &format!("SET {key} {}", "v".repeat(40_000))));
     eventually("the copy has the remaining keys", || {
         for change in poll(&mut client, &mut positions) {
@@ -263,7 +266,8 @@ fn a_consumer_group_at_0_gets_a_gap_and_its_lag_counts_what_was_trimmed() {
 #[test]
 fn a_consumer_that_starts_while_the_stream_is_off_creates_no_key() {
     let cluster = Cluster::start(1, &[]);
-    let (client, create) = (&mut cluster.connect(1), format!("XGROUP CREATE {STREAM} group $ MKSTREAM"));
+    let client = &mut cluster.connect(1);
+    let create = format!("XGROUP CREATE {STREAM} group $ MKSTREAM");
     ask::<()>(client, "CONFIG SET change-stream-max-value 1");
     for line in [&create, &format!("XADD {STREAM} * init 1")] {
         assert!(error(client, line).contains("the change stream is off"), "{line}");

@@ -143,7 +143,8 @@ fn a_damaged_log_is_repaired(storage: &str, byte: impl Fn(&[u8], usize) -> usize
     write_keys(&cluster);
     until_the_replicas_agree(&cluster);
     let leader = cluster.leader();
-    let (victim, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let victim = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     // LevelDB cannot read its own log file past a corruption, so restart the node first: reopening converts
     // that file to a table.
     cluster.kill(victim);
@@ -241,7 +242,8 @@ fn a_node_with_only_damaged_snapshots_recovers_from_its_peers() {
     write_keys(&cluster);
     until_the_replicas_agree(&cluster);
     let leader = cluster.leader();
-    let (victim, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let victim = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     eventually("the log is trimmed", || {
         let status = cluster.status(victim).map_err(|error| error.to_string())?;
         let first = group(&status)["first_slot"].as_u64().unwrap_or_default();

@@ -146,7 +146,8 @@ impl Imaged {
         let mut cluster = Cluster::start(3, &["--storage", "wal"]);
         (1..=3).for_each(|node| _ = until(&cluster, node, "the node is ready", |it| it["ready"] == true));
         let leader = cluster.leader();
-        let (restored, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let restored = leader % 3 + 1;
+        let other = (leader + 1) % 3 + 1;
         let image = cluster.directory.path().join("image");
         cluster.kill(restored);
         let copied = Command::new("cp").arg("-a").arg(cluster.data_dir(restored)).arg(&image).status();

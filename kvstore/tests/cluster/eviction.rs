@@ -241,7 +241,8 @@ fn the_lowest_limit_of_any_voter_applies_until_config_set_replaces_them_all() {
     cluster.flags = ["--max-memory", "100kb"].map(str::to_owned).to_vec();
     cluster.start_node(3);
     cluster.wait_until_it_reads(3);
-    let (mut client, mut key) = (connect(&cluster, 1), 0);
+    let mut client = connect(&cluster, 1);
+    let mut key = 0;
     eventually("node 1 rejects writes", || {
         key += 20;
         let errors = write(&mut client, "key", key..key + 20, "");

@@ -170,7 +170,8 @@ fn the_sentinel_port_acts_as_a_sentinel_and_replicas_report_their_role() {
     let mut subscriber = subscribe_to_all(own);
     let leader = cluster.leader();
     let next = leader % 3 + 1;
-    let (old, new) = (cluster.resp[leader - 1], cluster.resp[next - 1]);
+    let old = cluster.resp[leader - 1];
+    let new = cluster.resp[next - 1];
     assert!(!ask(old, &format!("KV.LEADER TRANSFER {next}")).is_error());
     await_events(&mut subscriber, [format!("+switch-master shop {HOST} {old} {HOST} {new}")]);
     eventually("the master reports its role", || expect(text(&ask(new, "ROLE").items[0]), &"master".into()));
@@ -282,7 +283,8 @@ fn right_after_a_bootstrap_only_a_leader_calls_itself_master() {
     let ballot = |node| cluster.status(node).unwrap()["groups"][0]["ballot"].clone();
     eventually("all addresses are known", || {
         for (node, port) in (1..).zip(&cluster.resp) {
-            let (before, role) = (ballot(node), text(&ask(*port, "ROLE").items[0]));
+            let before = ballot(node);
+            let role = text(&ask(*port, "ROLE").items[0]);
             assert!(
                 role != "master" || before["node"] == node || ballot(node) != before,
                 "node {node} at {before}"
@@ -295,7 +297,8 @@ fn right_after_a_bootstrap_only_a_leader_calls_itself_master() {
 #[test]
 fn a_sentinel_port_without_a_password_reveals_only_the_topology() {
     let cluster = start(&["--sentinel", &format!("{HOST}:0"), "--sentinel-without-password"]);
-    let (mut admin, sentinel) = (Client::of_node(cluster.resp[0]), sentinel_port(&cluster, 1));
+    let mut admin = Client::of_node(cluster.resp[0]);
+    let sentinel = sentinel_port(&cluster, 1);
     for line in ["CONFIG SET requirepass secret", "AUTH secret"] {
         assert_eq!(text(&admin.ask(command(line))), "+OK\r\n");
     }

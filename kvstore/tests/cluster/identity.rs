@@ -58,8 +58,10 @@ impl Copy {
     fn start(node: usize, directory: &Path, peer: u16, flags: &[&str]) -> Self {
         let ports = free_ports(2);
         let peer = format!("{HOST}:{peer}");
-        let (resp, http) = (format!("{HOST}:{}", ports[0]), format!("{HOST}:{}", ports[1]));
-        let (id, data_dir) = (node.to_string(), directory.display().to_string());
+        let resp = format!("{HOST}:{}", ports[0]);
+        let http = format!("{HOST}:{}", ports[1]);
+        let id = node.to_string();
+        let data_dir = directory.display().to_string();
         let args = [
             "serve",
             "--id",
@@ -353,8 +355,10 @@ fn publish(port: u16, to: u16) {
         for outer in listener.incoming().map_while(Result::ok) {
             // Drop the connection if nothing listens on the target port.
             let Ok(inner) = std::net::TcpStream::connect((HOST.ip(), to)) else { continue };
-            let (mut from, mut back) = (outer.try_clone().unwrap(), inner.try_clone().unwrap());
-            let (mut into, mut out) = (inner, outer);
+            let mut from = outer.try_clone().unwrap();
+            let mut back = inner.try_clone().unwrap();
+            let mut into = inner;
+            let mut out = outer;
             std::thread::spawn(move || {
                 let _ = std::io::copy(&mut from, &mut into);
                 let _ = into.shutdown(std::net::Shutdown::Write);

@@ -50,7 +50,8 @@ impl Load {
     pub(crate) fn start(clients: usize, ports: &[u16], pause: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let client = |index| {
-            let (ports, stop) = (ports.to_vec(), Arc::clone(&stop));
+            let ports = ports.to_vec();
+            let stop = Arc::clone(&stop);
             std::thread::spawn(move || increment(&ports, index, pause, &stop))
         };
         let clients = (0..clients).map(client).collect();

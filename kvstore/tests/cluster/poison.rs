@@ -92,7 +92,8 @@ fn an_operator_skips_a_command_that_aborts_every_node() {
     }
 
     cluster.kill(1);
-    let (backup, directory) = (cluster.directory.path().join("backup"), cluster.data_dir(1));
+    let backup = cluster.directory.path().join("backup");
+    let directory = cluster.data_dir(1);
     let saved = run(&["backup", "save", backup.to_str().unwrap(), "--data-dir", directory.to_str().unwrap()]);
     let said = String::from_utf8_lossy(&[saved.stdout, saved.stderr].concat()).into_owned();
     assert!(saved.status.success() && said.contains("3 keys") && !said.contains("omitted"), "{said}");

@@ -30,7 +30,8 @@ fn a_node_that_is_loading_is_alive_and_reports_its_progress() {
     cluster.kill(1);
     fs::remove_dir_all(cluster.data_dir(1)).unwrap();
     // The node opens the backup twice: for its header, and to load it. A pipe blocks the second time.
-    let (pipe, mut header) = (cluster.directory.path().join("backup"), Vec::new());
+    let pipe = cluster.directory.path().join("backup");
+    let mut header = Vec::new();
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     kvstore::backup::Writer::new(&mut header, &kvstore::backup::Header::default()).unwrap().end().unwrap();
     cluster.flags = vec!["--restore".into(), pipe.display().to_string()];

@@ -355,7 +355,8 @@ fn a_cluster_with_an_older_release_acquires_an_identity_and_keeps_it_while_disks
     let Some(released) = released(THIRD) else {
         return;
     };
-    let (new, hold) = (Path::new(program()), ["--hold-level"]);
+    let new = Path::new(program());
+    let hold = ["--hold-level"];
     let mut cluster = Mixed::start(&released, "wal");
     let load = begin(&cluster);
     let lead = |cluster: &Mixed, node: usize| {
@@ -445,7 +446,8 @@ fn each_catches_up_from_the_other_by_log_and_by_snapshot(release: &str) {
 #[ignore = ".ci/full older-releases"]
 fn no_shard_is_raised_while_any_node_runs_an_older_release() {
     let Some(released) = released(FIFTH) else { return };
-    let (new, flags) = (Path::new(program()), ["--groups", "9", "--sharded", "--route", "redirect"]);
+    let new = Path::new(program());
+    let flags = ["--groups", "9", "--sharded", "--route", "redirect"];
     let mut cluster = Mixed::start_with(&released, "wal", &flags);
     cluster.run(4, &released, &flags);
     eventually("some groups have moved", || match cluster.status(4)? {

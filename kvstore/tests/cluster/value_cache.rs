@@ -172,8 +172,8 @@ fn backups_of_a_running_and_of_a_stopped_node_are_restored_through_the_cache() {
     fill(&cluster, KEYS / 2);
     checkpoint(&cluster, 1);
     fill(&cluster, KEYS);
-    let (endpoint, data_dir) =
-        (format!("{HOST}:{}", cluster.resp[0]), cluster.data_dir(1).display().to_string());
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
+    let data_dir = cluster.data_dir(1).display().to_string();
     for source in [["--endpoints", &endpoint], ["--data-dir", &data_dir]] {
         let file = cluster.directory.path().join("backup").display().to_string();
         let saved = run(&[&["backup", "save", &file], &source[..]].concat());
@@ -302,8 +302,10 @@ fn the_only_node_does_not_start_without_the_values_that_its_journal_has_lost() {
     fill(&cluster, 16);
     trim(&cluster);
     cluster.kill(1);
-    let (journal, damaged) = (store(&cluster, 1).join("0.jnl"), cluster.data_dir(1).join("values.damaged"));
-    let (mut bytes, value) = (fs::read(&journal).unwrap(), value(8));
+    let journal = store(&cluster, 1).join("0.jnl");
+    let damaged = cluster.data_dir(1).join("values.damaged");
+    let mut bytes = fs::read(&journal).unwrap();
+    let value = value(8);
     let at = bytes.windows(32).position(|window| window == &value[..32]).unwrap();
     bytes[at] ^= 1;
     // The rest of the file is preallocated, and only slows down the recovery.

@@ -118,7 +118,8 @@ fn group(cluster: &Cluster, node: usize) -> serde_json::Value {
 /// Waits until `node` has this standing, is in sync, and has the same state as the leader.
 fn wait_until_in_sync(cluster: &Cluster, node: usize, standing: &str) -> serde_json::Value {
     eventually(&format!("node {node} is in sync as {standing}"), || {
-        let (own, leaders) = (group(cluster, node), group(cluster, cluster.leader()));
+        let own = group(cluster, node);
+        let leaders = group(cluster, cluster.leader());
         let same = ["applied", "digest"].iter().all(|field| own[field] == leaders[field]);
         let is_healthy = own["in_sync"] == true && own["standing"] == standing;
         if same && is_healthy { Ok(own) } else { Err((own, leaders)) }
@@ -162,7 +163,8 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let writer = std::thread::spawn(move || {
-            let (mut written, mut errors) = (0, Vec::new());
+            let mut written = 0;
+            let mut errors = Vec::new();
             while !stopped.load(Relaxed) || (written == 0 && errors.is_empty()) {
                 let set = redis::cmd("SET").arg(format!("key-{written}")).arg(written).exec(&mut client);
                 match set {
@@ -335,7 +337,8 @@ fn a_removed_node_does_not_rejoin_automatically() {
 fn a_change_that_would_lose_the_quorum_is_rejected_unless_forced() {
     let mut cluster = Cluster::start(3, &[]);
     let down = cluster.leader() % 3 + 1;
-    let (here, other) = (cluster.leader(), 6 - down - cluster.leader());
+    let here = cluster.leader();
+    let other = 6 - down - cluster.leader();
     cluster.kill(down);
     // Removing a live node would leave one live and one dead voter.
     eventually("the leader notices that the node is down", || {

@@ -81,7 +81,8 @@ fn fill(cluster: &Cluster) -> Contents {
     let mut client = cluster.connect(1);
     let mut contents = Contents::new();
     for number in (0..300_u64).step_by(5) {
-        let (key, value) = (format!("key {number}").into_bytes(), vec![number as u8; number as usize]);
+        let key = format!("key {number}").into_bytes();
+        let value = vec![number as u8; number as usize];
         redis::cmd("SET").arg(&key).arg(&value).exec(&mut client).expect("a write");
         contents.insert((0, key), (value, None));
     }
@@ -111,7 +112,8 @@ fn wait_until_short_is_gone(client: &mut redis::Connection) {
 fn assert_serves(cluster: &Cluster, node: usize, expected: &Contents) {
     let mut client = cluster.connect(node);
     assert_has_collections(&mut client);
-    let (mut reads, mut selected) = (redis::pipe(), 0);
+    let mut reads = redis::pipe();
+    let mut selected = 0;
     for (database, key) in expected.keys() {
         if selected != *database {
             selected = *database;
@@ -145,7 +147,8 @@ fn backed_up_under_load(storage: &str) {
     let cluster = Cluster::start(3, &["--storage", storage, "--groups", "2"]);
     let expected = fill(&cluster);
     let file = cluster.directory.path().join("backup");
-    let (acknowledged, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let acknowledged = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
     let (before, after) = std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut client = cluster.connect(2);
@@ -177,7 +180,8 @@ fn backed_up_under_load(storage: &str) {
         let (value, _) = found.remove(&(0, key.to_vec())).expect("the key was written before the backup");
         String::from_utf8_lossy(&value).parse::<u64>().expect("a number")
     };
-    let (one, two) = (counted(b"{c}one"), counted(b"{c}two"));
+    let one = counted(b"{c}one");
+    let two = counted(b"{c}two");
     assert_eq!(one, two, "the keys were written atomically");
     assert!((before..=after).contains(&one), "{before} <= {one} <= {after}");
     assert_eq!(found, expected);
@@ -208,7 +212,8 @@ fn backed_up_under_load(storage: &str) {
     // An initial member that lost its disk must not bootstrap a second cluster, even from a newer backup.
     three.kill(1);
     let initial_members = [1, 2, 3].map(|node| format!("{node}={}", three.peer(node))).join(",");
-    let (resp, http) = (format!("{HOST}:{}", three.resp[0]), format!("{HOST}:{}", three.http[0]));
+    let resp = format!("{HOST}:{}", three.resp[0]);
+    let http = format!("{HOST}:{}", three.http[0]);
     let empty = three.directory.path().join("empty").display().to_string();
     let mut words = vec!["serve", "--id", "1", "--cluster", &initial_members, "--data-dir", &empty];
     words.extend(["--resp", &resp, "--http", &http]);
@@ -292,7 +297,8 @@ fn a_lost_majority(storage: &str) {
     wait_until_all_applied(&cluster);
     let directory = cluster.data_dir(1);
     let file = cluster.directory.path().join("backup");
-    let (name, data_dir) = (file.display().to_string(), directory.display().to_string());
+    let name = file.display().to_string();
+    let data_dir = directory.display().to_string();
     let words = ["backup", "save", &name, "--data-dir", &data_dir];
     assert!(refused(&words).contains("a node is running on it"));
     (1..=3).for_each(|node| cluster.kill(node));
@@ -366,7 +372,8 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
     let ports = kvstore_testkit::free_ports(3);
     let serve = |file: &str, data_dir: &str| {
         let [peer, resp, http] = [0, 1, 2].map(|index| format!("{HOST}:{}", ports[index]));
-        let (file, data_dir) = (at(file).display().to_string(), at(data_dir).display().to_string());
+        let file = at(file).display().to_string();
+        let data_dir = at(data_dir).display().to_string();
         let found = format!("1={peer}");
         let place = ["--resp", &resp, "--http", &http, "--data-dir", &data_dir];
         let words = ["serve", "--id", "1", "--cluster", &found, "--restore", &file];

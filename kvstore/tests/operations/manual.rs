@@ -138,7 +138,8 @@ fn every_flag_in_the_manual_exists() {
         .chain(FOREIGN_FLAGS)
         .collect();
 
-    let (mut paths, mut checked) = (vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../paxos/book")], 0);
+    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../paxos/book")];
+    let mut checked = 0;
     while let Some(path) = paths.pop() {
         paths.extend(fs::read_dir(&path).into_iter().flatten().map(|entry| entry.expect("an entry").path()));
         let Ok(page) = fs::read_to_string(&path) else { continue };

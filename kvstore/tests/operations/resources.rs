@@ -100,7 +100,9 @@ fn the_cli_handles_binary_keys_and_values() {
         assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
         (output.status.code(), output.stdout)
     };
-    let (key, value, other) = (&b"\xac\xed\x05t\x03foo"[..], &b"\xff"[..], &b"\xfe\xfe"[..]);
+    let key = &b"\xac\xed\x05t\x03foo"[..];
+    let value = &b"\xff"[..];
+    let other = &b"\xfe\xfe"[..];
     assert_eq!(run(&[b"put", key, value]), (Some(0), b"OK\n".to_vec()));
     assert_eq!(run(&[b"get", key]), (Some(0), [value, b"\n"].concat()));
     assert_eq!(run(&[b"cas", key, other, value]).0, Some(3));

@@ -46,7 +46,8 @@ impl Served {
         let certificates = tempfile::tempdir().expect("a directory");
         self::certificates(&certificates.path().join("set"));
         let ports = free_ports(2);
-        let (resp, http) = (ports[0], ports[1]);
+        let resp = ports[0];
+        let http = ports[1];
         let mut given = flags(&certificates.path().join("set"), "node-1");
         given.extend([
             "--tls-resp".into(),
@@ -84,13 +85,15 @@ fn tool(name: &str, args: &[&str]) -> Option<Output> {
 #[test]
 fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error() {
     let served = Served::start(&[]);
-    let (trust, ca) = (served.authority(), served.authority()[1].clone());
+    let trust = served.authority();
+    let ca = served.authority()[1].clone();
     let put = over_tls(served.resp, &["put", "key", "value"], &trust);
     assert!(put.status.success(), "{}", output_text(&put));
     let value: String = redis::cmd("GET").arg("key").query(&mut served.cluster.connect(1)).expect("a value");
     assert_eq!(value, "value");
 
-    let (host, port) = (HOST.to_string(), served.resp.to_string());
+    let host = HOST.to_string();
+    let port = served.resp.to_string();
     if let Some(got) = tool("redis-cli", &["--tls", "--cacert", &ca, "-h", &host, "-p", &port, "get", "key"])
     {
         assert_eq!(output_text(&got).trim(), "value");
@@ -152,7 +155,8 @@ fn client_certificates_can_be_required() {
 #[test]
 fn valid_certificates_are_reloaded_without_a_restart_and_invalid_ones_are_rejected() {
     let served = Served::start(&[]);
-    let (set, new) = (served.set(), served.certificates.path().join("new"));
+    let set = served.set();
+    let new = served.certificates.path().join("new");
     let old_ca = served.certificates.path().join("old.crt");
     std::fs::copy(set.join("ca.crt"), &old_ca).expect("a copy");
     let trusts = |ca: &Path| {
@@ -302,7 +306,8 @@ fn a_browsers_password_is_forwarded_to_other_nodes_over_tls() {
     let directory = tempfile::tempdir().expect("a directory");
     let set = directory.path().join("set");
     certificates(&set);
-    let (mut cluster, ports) = (Cluster::start(2, &[]), free_ports(3));
+    let mut cluster = Cluster::start(2, &[]);
+    let ports = free_ports(3);
     redis::cmd("CONFIG")
         .arg(&["SET", "requirepass", "secret"])
         .exec(&mut cluster.connect(1))
@@ -330,7 +335,8 @@ fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_passwor
     }
     let served = Served::start(&[]);
     let set = served.set();
-    let (port, directory) = (free_ports(1)[0], tempfile::tempdir().expect("a directory"));
+    let port = free_ports(1)[0];
+    let directory = tempfile::tempdir().expect("a directory");
     let file = |name: &str| set.join(name).display().to_string();
     let mut redis = Command::new("redis-server")
         .args(["--port", "0", "--tls-port", &port.to_string(), "--tls-cert-file", &file("node-1.crt")])
@@ -372,7 +378,9 @@ fn a_cluster_migrates_to_tls_node_by_node_under_load() {
     let set = directory.path().join("set");
     certificates(&set);
     let mut cluster = Cluster::start(3, &[]);
-    let (counted, unknown, is_over) = (AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
+    let counted = AtomicU64::new(0);
+    let unknown = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
     let endpoints: Vec<String> = cluster.resp.iter().map(|port| format!("redis://{HOST}:{port}/")).collect();
     let count = |at: usize| {
         let client = redis::Client::open(endpoints[at % 3].as_str()).expect("an address");
@@ -421,7 +429,8 @@ fn a_cluster_migrates_to_tls_node_by_node_under_load() {
         }
     });
     let value: u64 = redis::cmd("GET").arg("counter").query(&mut cluster.connect(1)).expect("a value");
-    let (counted, unknown) = (counted.into_inner(), unknown.into_inner());
+    let counted = counted.into_inner();
+    let unknown = unknown.into_inner();
     assert!(
         (counted..=counted + unknown).contains(&value),
         "{value}, {counted} were acknowledged, {unknown} unknown"

@@ -143,7 +143,8 @@ fn a_script_has_its_users_subcommand_permissions() {
 #[test]
 fn deleting_a_user_closes_its_idle_connections_on_all_nodes() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
-    let (mut admin, mut other) = (cluster.connect(1), cluster.connect(2));
+    let mut admin = cluster.connect(1);
+    let mut other = cluster.connect(2);
     eventually("users are available", || ask(&mut admin, "ACL SETUSER app on >word ~* +@all"));
     let mut app = eventually("the user is known", || client(&cluster, 2, "app:word@"));
     ask(&mut app, "MONITOR").unwrap();

@@ -23,7 +23,8 @@ fn ask<T: FromRedisValue>(client: &mut Connection, command: &str) -> RedisResult
 /// Sends a command from a new client and waits until that client is blocked.
 fn start_blocked(cluster: &Cluster, node: usize, command: &str) -> JoinHandle<RedisResult<Value>> {
     let before = blocked(cluster, node);
-    let (mut client, command) = (cluster.connect(node), command.to_owned());
+    let mut client = cluster.connect(node);
+    let command = command.to_owned();
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let answer = thread::spawn(move || ask(&mut client, &command));
     eventually("the client is blocked", || {

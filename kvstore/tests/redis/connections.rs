@@ -23,7 +23,8 @@ fn wait_for(client: &mut Client, field: &str, holds: impl Fn(u64) -> bool) {
 
 /// A new client of node 1, whose command has blocked.
 fn blocked(cluster: &Cluster, line: &str) -> Client {
-    let (mut observer, mut client) = (connect(cluster, 1), connect(cluster, 1));
+    let mut observer = connect(cluster, 1);
+    let mut client = connect(cluster, 1);
     let before = info(&mut observer, "blocked_clients").unwrap();
     client.send(&[command(line)]);
     wait_for(&mut observer, "blocked_clients", |count| count > before);
@@ -106,7 +107,8 @@ fn a_blocked_consumer_claims_entries_that_become_idle_or_are_released() {
 #[test]
 fn clients_are_filtered_as_in_valkey_and_learn_the_zone() {
     let cluster = Cluster::start(1, &["--storage", "memory", "--zone", "north"]);
-    let (mut admin, mut worker) = (connect(&cluster, 1), connect(&cluster, 1));
+    let mut admin = connect(&cluster, 1);
+    let mut worker = connect(&cluster, 1);
     for line in [
         "CLIENT SETNAME worker",
         "SELECT 3",

@@ -28,7 +28,8 @@ fn at(machine: &mut Machine, time: u64, operation: Operation, args: &[&str]) -> 
 }
 
 fn restored(machine: &Machine) -> Machine {
-    let (mut bytes, mut restored) = (Vec::new(), Machine::default());
+    let mut bytes = Vec::new();
+    let mut restored = Machine::default();
     machine.snapshot().unwrap().write_to(&mut bytes).unwrap();
     restored.restore(machine.applied(), &mut &bytes[..]).unwrap();
     restored

@@ -27,7 +27,8 @@ fn hits_and_misses(client: &mut Client, lines: &str) -> [String; 2] {
 fn reads_count_hits_and_misses_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+    let mut theirs = Client::of_redis(redis.connect());
+    let mut ours = Client::of_node(cluster.resp[0]);
     let cases = "SET a 1|HSET h f 1|RPUSH l 1|SADD s 1|ZADD z 1 m|XADD x 1 f 1; GET a; GET no; MGET a no a; \
                  EXISTS a no; TTL a; TYPE no; STRLEN a; GETRANGE a 0 1; BITCOUNT a; HGET h no; HGET no f; \
                  HGETALL h; HMGET h f g; HSCAN h 0; LRANGE l 0 -1; LLEN no; SISMEMBER s 2; SMEMBERS no; \
@@ -108,7 +109,8 @@ fn client_list_has_the_fields_and_states_of_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let describe = |connect: &dyn Fn() -> Client| {
-        let (mut client, mut observer) = (connect(), connect());
+        let mut client = connect();
+        let mut observer = connect();
         let list = format!("CLIENT LIST ID {}", client.ask(command("CLIENT ID")).number().unwrap());
         for line in ["SELECT 2", "CLIENT NO-EVICT ON", "WATCH a", "MULTI", "SET a 1", "CLIENT GETNAME"] {
             client.say(line);

@@ -75,7 +75,8 @@ fn every_node_counts_a_subscription_as_soon_as_it_is_confirmed() {
 #[ignore = "slow"]
 fn counts_follow_nodes_that_freeze_die_and_restart() {
     let (mut cluster, _subscribers) = start();
-    let (mut observer, mut many) = (connect(&cluster, 1), connect(&cluster, 2));
+    let mut observer = connect(&cluster, 1);
+    let mut many = connect(&cluster, 2);
     signal(cluster.pid(3), "-STOP");
     wait_for_reply(&mut observer, "PUBLISH ready x", ":2");
     signal(cluster.pid(3), "-CONT");
@@ -124,7 +125,8 @@ fn clients_of_other_nodes_can_be_listed_unblocked_paused_and_killed() {
 #[ignore = "slow"]
 async fn an_address_that_matches_clients_of_two_nodes_kills_neither() {
     let (cluster, _subscribers) = start();
-    let (mut address, mut connections) = ("127.0.0.1:0".parse().unwrap(), Vec::new());
+    let mut address = "127.0.0.1:0".parse().unwrap();
+    let mut connections = Vec::new();
     for port in &cluster.resp[..2] {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).unwrap();

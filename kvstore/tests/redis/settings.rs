@@ -83,7 +83,8 @@ fn a_password_file_that_the_stored_password_overrides_is_reported() {
 fn values_are_parsed_and_reported_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+    let mut theirs = Client::of_redis(redis.connect());
+    let mut ours = Client::of_node(cluster.resp[0]);
     let names = "maxmemory maxmemory-clients slowlog-log-slower-than slowlog-max-len acllog-max-len timeout \
                  tcp-keepalive hash-max-ziplist-entries zset-max-listpack-value list-max-listpack-size \
                  lazyfree-lazy-expire repl-diskless-load active-expire-effort";

@@ -25,7 +25,8 @@ fn ask_text(client: &mut Connection, command: &str) -> String {
 #[ignore = "slow"]
 fn a_transaction_is_atomic() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
-    let (mut client, mut other) = (cluster.connect(1), cluster.connect(2));
+    let mut client = cluster.connect(1);
+    let mut other = cluster.connect(2);
 
     let (count, missing, pong, set): (i64, Option<String>, String, String) = pipe()
         .atomic()
@@ -86,7 +87,8 @@ fn a_transaction_is_atomic() {
 #[ignore = "slow"]
 fn a_connection_uses_its_selected_database() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "2"]);
-    let (mut client, mut other) = (cluster.connect(1), cluster.connect(2));
+    let mut client = cluster.connect(1);
+    let mut other = cluster.connect(2);
     let bulk = |text: &str| Value::BulkString(text.into());
     for (command, expected) in [
         ("SET k zero", Value::Okay),

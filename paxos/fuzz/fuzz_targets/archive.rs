@@ -12,7 +12,8 @@ fn sealed(data: &[u8]) -> Vec<u8> {
     let mut pieces = data.split(|byte| *byte == 0xfe);
     let mut header = [b"pxarchiv", pieces.next().unwrap_or_default()].concat();
     header.resize(50, 0);
-    let (mut object, mut checksum) = (Vec::new(), crc32c::crc32c(NAME.as_bytes()));
+    let mut object = Vec::new();
+    let mut checksum = crc32c::crc32c(NAME.as_bytes());
     for part in [header].into_iter().chain(pieces.map(with_length)) {
         checksum = crc32c::crc32c_append(checksum, &part);
         object.extend(part);

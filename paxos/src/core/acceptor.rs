@@ -42,7 +42,8 @@ impl Base {
         let is_better = self.log.trimmed() > chosen && !(self.lacks_snapshot() && is_new);
         let granted =
             is_free && ballot > self.min_ballot() && !is_better && !self.has_forgotten_after(chosen);
-        let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
+        let highest = self.log.highest_ballot();
+        let chosen = self.log.chosen();
         self.send_evidence(from);
         self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });
     }

@@ -69,7 +69,8 @@ impl Base {
             }
         }
         // A leader that is asked to move a node which it does not hear may need that node's vote for the move.
-        let (leads, mut before) = (self.leads(), core::mem::take(&mut self.addresses.rotations));
+        let leads = self.leads();
+        let mut before = core::mem::take(&mut self.addresses.rotations);
         let select = |(node, places): (NodeId, Vec<&Member>)| {
             let first =
                 Rotation { steps: usize::from(leads && !self.nodes.is_alive(node)), has_replied: false };

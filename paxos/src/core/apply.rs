@@ -140,7 +140,9 @@ impl Base {
     /// command, its token is attached.
     fn apply_run(&mut self, run: Run<'_>, chosen: &mut Vec<ChosenCommand>) {
         let Some(duplicates) = self.applying.origins.admit_run(run.first, run.last) else { return };
-        let (origin, is_own, before) = (run.first.node, self.is_own(&run), chosen.len());
+        let origin = run.first.node;
+        let is_own = self.is_own(&run);
+        let before = chosen.len();
         chosen.extend(run.commands().map(|command| ChosenCommand { command, token: None }));
         if duplicates > 0 {
             chosen.drain(before..before + duplicates as usize);

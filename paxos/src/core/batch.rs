@@ -154,7 +154,8 @@ impl<'p> Runs<'p> {
     #[inline]
     fn take_run(&mut self) -> Option<Run<'p>> {
         let (mut header, rest) = self.rest.split_at_checked(RUN_HEADER)?;
-        let (node, incarnation) = (NodeId(header.get_u64_le()), Incarnation(header.get_u64_le()));
+        let node = NodeId(header.get_u64_le());
+        let incarnation = Incarnation(header.get_u64_le());
         let first = ProposalId { node, incarnation, sequence: header.get_u64_le() };
         let count = header.get_u32_le();
         let last = first.sequence.checked_add(u64::from(count.saturating_sub(1)))?;

@@ -186,7 +186,8 @@ impl Base {
     /// Selects the snapshot to send to a peer that requested slot `upto`, where zero means any snapshot. If
     /// none is available yet, replies to the peer and returns `None`.
     pub(super) fn snapshot_on_demand(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
-        let (applied, trimmed) = (self.applying.applied(), self.log.trimmed());
+        let applied = self.applying.applied();
+        let trimmed = self.log.trimmed();
         // The peer must not wait for a repair, which may need its vote.
         let awaits_repair = self.log.damage.reaches(self.log.chosen()) && self.applied_header().is_none();
         let lacks_state = self.lacks_snapshot() || awaits_repair;
@@ -212,7 +213,8 @@ impl Base {
     /// Records that `peer` is fetching the snapshot at `upto`, or is waiting for a snapshot if that is
     /// `None`.
     fn note_transfer(&mut self, peer: NodeId, upto: Option<Slot>) {
-        let (now, applied) = (self.now, self.applying.applied());
+        let now = self.now;
+        let applied = self.applying.applied();
         let began_with = (applied, self.snapshots.applied_bytes());
         let has = upto.unwrap_or_else(|| self.snapshots.saving().unwrap_or(applied));
         let Some(Checkpoints { transfers, .. }) = self.snapshots.checkpoints.as_deref_mut() else { return };
@@ -230,8 +232,10 @@ impl Base {
         if self.snapshots.checkpoints.is_none() {
             return;
         }
-        let (now, timeout) = (self.now, self.config.election_timeout);
-        let (applied, applied_bytes) = (self.applying.applied(), self.snapshots.applied_bytes());
+        let now = self.now;
+        let timeout = self.config.election_timeout;
+        let applied = self.applying.applied();
+        let applied_bytes = self.snapshots.applied_bytes();
         let Some(checkpoints) = &mut self.snapshots.checkpoints else { return };
         let count = checkpoints.transfers.len();
         checkpoints.transfers.retain(|_, transfer| now < transfer.expires_at(timeout));
@@ -342,7 +346,8 @@ mod tests {
 
     #[test]
     fn failed_full_snapshots_back_off_up_to_a_bound_and_do_not_delay_checkpoints() {
-        let (mut checkpoints, now) = (Checkpoints::default(), Time::default());
+        let mut checkpoints = Checkpoints::default();
+        let now = Time::default();
         let fail = |checkpoints: &mut Checkpoints| {
             checkpoints.wants_full = true;
             checkpoints.begin_save();

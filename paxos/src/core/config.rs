@@ -173,7 +173,8 @@ impl Config {
         }
         let require =
             |holds: bool, field, expected| if holds { Ok(()) } else { Err(ConfigError { field, expected }) };
-        let (two_beats, timeout) = (self.heartbeat_interval * 2, self.election_timeout);
+        let two_beats = self.heartbeat_interval * 2;
+        let timeout = self.election_timeout;
         require(!two_beats.is_zero(), "heartbeat_interval", "greater than zero")?;
         require(timeout >= two_beats, "election_timeout", "at least twice heartbeat_interval")?;
         let Some(lease) = self.lease else { return Ok(()) };

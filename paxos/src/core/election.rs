@@ -159,7 +159,8 @@ impl Candidate {
 
     /// Rewrites the damaged chosen entries in `slots` that the promises determine.
     fn repair(&self, base: &mut Base, slots: &RangeInclusive<Slot>) -> Transition {
-        let (log, mut next) = (&mut base.log, Transition::StepDown);
+        let log = &mut base.log;
+        let mut next = Transition::StepDown;
         let lost: Vec<Slot> =
             log.damage.lost_from(*slots.start()).take_while(|slot| slot <= slots.end()).collect();
         for slot in lost {

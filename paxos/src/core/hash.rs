@@ -91,7 +91,9 @@ mod tests {
 
     #[test]
     fn every_payload_bit_and_every_other_input_affects_the_hash() {
-        let (group, slot, payload) = (GroupId(1), Slot(9), vec![0; 75]);
+        let group = GroupId(1);
+        let slot = Slot(9);
+        let payload = vec![0; 75];
         let mut seen = BTreeSet::new();
         let mut is_new = |hash| seen.insert(hash);
         assert!(is_new(extend(begin(group), slot, &entry(payload.clone()), 1)));

@@ -44,7 +44,8 @@ impl Base {
     pub(super) fn introduce(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         let mut to = Receivers::default();
         for peer in peers {
-            let (again_at, sent) = (self.retry_at(), &mut self.introductions.sent);
+            let again_at = self.retry_at();
+            let sent = &mut self.introductions.sent;
             sent.retain(|_, again_at| self.now < *again_at);
             if peer != self.identity.node && sent.len() < MAX_PEERS && !sent.contains_key(&peer) {
                 sent.insert(peer, again_at);

@@ -71,7 +71,8 @@ impl Base {
     pub(super) fn grant(&mut self, ballot: Ballot, duration: Duration) -> bool {
         let able = !duration.is_zero() && self.config.lease.is_some_and(|lease| duration <= lease.duration);
         if able {
-            let (granted, until) = (&mut self.following.granted, self.now.plus(duration));
+            let granted = &mut self.following.granted;
+            let until = self.now.plus(duration);
             if granted.to != ballot && !planted::is(Bug::RivalEndsGrant) {
                 granted.inherited_until = granted.inherited_until.max(granted.until);
             }

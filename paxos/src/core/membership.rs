@@ -52,7 +52,8 @@ impl Base {
 
     /// The newest chosen membership that this node has learned or has been sent, and its slot.
     pub(super) fn newest_membership(&self) -> (Slot, &Membership) {
-        let ((at, hinted), own) = (&self.hints.members, self.log.membership());
+        let (at, hinted) = &self.hints.members;
+        let own = self.log.membership();
         if *at > own.at || own.membership.version == 0 { (*at, hinted) } else { (own.at, &own.membership) }
     }
 

@@ -294,7 +294,8 @@ impl Replica {
             Input::Read { token } => base.on_read(token),
             Input::ReadByLease { token } => match self.lease() {
                 Some((ballot, until)) if self.base.now < until => {
-                    let (slot, lease) = (self.base.log.chosen(), Some(ballot));
+                    let slot = self.base.log.chosen();
+                    let lease = Some(ballot);
                     self.base.outputs.push_back(Output::ReadReady { token, slot, lease });
                 }
                 _ => self.base.on_read(token),

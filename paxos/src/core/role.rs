@@ -219,7 +219,8 @@ impl Replica {
 
     /// Handles a fetched snapshot that is now durable.
     pub(super) fn on_snapshot_received(&mut self, header: SnapshotHeader) {
-        let (before, members_of) = (self.base.log.chosen(), self.base.log.membership().at);
+        let before = self.base.log.chosen();
+        let members_of = self.base.log.membership().at;
         self.base.on_snapshot_received(header);
         if self.base.log.chosen() == before {
             return;
@@ -252,7 +253,8 @@ impl Replica {
 
     /// Handles a peer's claim that `membership` bars this node from leading.
     pub(super) fn on_not_admitted(&mut self, sender: AcceptorId, at: Slot, membership: &Membership) {
-        let (from, base) = (sender.0, &mut self.base);
+        let from = sender.0;
+        let base = &mut self.base;
         let latest = base.log.membership();
         if latest.membership.contradicts(membership) {
             // The peer holds a different history of the group, so its claim does not apply.

@@ -14,7 +14,8 @@ use crate::types::{Ballot, ChangeRejection, ProposalId, Slot};
 impl Replica {
     /// Handles a message, unless its sender is barred or excluded.
     pub(super) fn receive(&mut self, sender: AcceptorId, message: Message) {
-        let (from, base) = (sender.0, &mut self.base);
+        let from = sender.0;
+        let base = &mut self.base;
         if from == base.identity.node {
             return;
         }
@@ -47,7 +48,8 @@ impl Replica {
     }
 
     fn on_signal(&mut self, sender: AcceptorId, signal: Signal) {
-        let (from, base) = (sender.0, &mut self.base);
+        let from = sender.0;
+        let base = &mut self.base;
         if base.observer.excludes(sender) {
             return;
         }
@@ -69,7 +71,8 @@ impl Replica {
     }
 
     fn on_message(&mut self, sender: AcceptorId, message: Message) -> Transition {
-        let (from, base) = (sender.0, &mut self.base);
+        let from = sender.0;
+        let base = &mut self.base;
         if message.sender_ballot().is_some_and(|ballot| ballot.node != from) {
             return Transition::Stay;
         }
@@ -147,7 +150,8 @@ impl Replica {
     /// Dispatches the messages addressed to a leader, ignoring those for another ballot. A non-leader rejects
     /// the requests that expect a reply and drops the rest.
     fn on_message_to_leader(&mut self, sender: AcceptorId, message: Message) {
-        let (from, base) = (sender.0, &mut self.base);
+        let from = sender.0;
+        let base = &mut self.base;
         let requester = |number| Requester::Peer { node: from, number };
         let Role::Leader(leader) = &mut self.role else {
             return match message {

@@ -200,7 +200,8 @@ pub(super) fn withhold_replies<I: Io>(cx: &mut Context<'_, I>, run: &Run) {
 
 /// Creates the span for applying a run, which follows from the spans of its local proposals.
 fn span_of<I: Io>(cx: &Context<'_, I>, run: &Run) -> Span {
-    let (group, node) = (cx.group.id, cx.group.identity.node);
+    let group = cx.group.id;
+    let node = cx.group.identity.node;
     let span = debug_span!(
         target: "paxos::command", "apply", %group, %node, upto = run.upto.0, commands = run.commands.len()
     );

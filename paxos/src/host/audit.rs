@@ -170,7 +170,8 @@ impl Audit {
         if self.rounds.deadline().is_none_or(|deadline| now < deadline) {
             return;
         }
-        let (status, applied) = (cx.replica.status(now), cx.machine.applied());
+        let status = cx.replica.status(now);
+        let applied = cx.machine.applied();
         if status.membership.members.len() == 1 || cx.group.has_left() {
             self.rounds.skip(now);
             self.rounds.forget();

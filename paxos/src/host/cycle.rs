@@ -103,7 +103,8 @@ impl<C> Host<C> {
             repair,
             metrics,
         } = setup;
-        let (id, identity) = (start.group, start.identity);
+        let id = start.group;
+        let identity = start.identity;
         let chosen =
             start.snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto).max(start.hard_state.chosen);
         if let Some(header) = &mut start.snapshot {
@@ -240,7 +241,8 @@ impl<C> Host<C> {
         io: &mut I,
         event: Event,
     ) -> Result<(), End> {
-        let (cx, parts) = (&mut self.base.context(now, io), &mut self.parts);
+        let cx = &mut self.base.context(now, io);
+        let parts = &mut self.parts;
         match event {
             Event::Tick => cx.step(Input::Tick),
             Event::Message { from, storage, message } => parts.receive(cx, from, storage, message),
@@ -380,7 +382,8 @@ impl<C> Host<C> {
                 self.admit(now, io, caller, request, Some(until));
             }
         }
-        let (cx, parts) = (&mut self.base.context(now, io), &mut self.parts);
+        let cx = &mut self.base.context(now, io);
+        let parts = &mut self.parts;
         while let Some(peer) = self.refused.pop_first() {
             cx.step(Input::SendRefused(peer));
         }
@@ -421,7 +424,8 @@ impl<C> Host<C> {
         io: &mut I,
         budget: &mut Budget,
     ) -> Result<bool, End> {
-        let (cx, parts) = (&mut self.base.context(now, io), &mut self.parts);
+        let cx = &mut self.base.context(now, io);
+        let parts = &mut self.parts;
         // Answer reads first, since a step may lend the machine out.
         parts.reads.answer(cx, budget);
         parts.take_steps(cx, budget)?;
@@ -449,7 +453,8 @@ impl<C> Host<C> {
         io: &mut I,
         end: &End,
     ) -> Option<GroupStatus> {
-        let (cx, why) = (&mut self.base.context(now, io), end.reason());
+        let cx = &mut self.base.context(now, io);
+        let why = end.reason();
         if let End::Stopped(_) = end {
             log!(info, cx, "group stopped");
         } else {
@@ -502,7 +507,8 @@ impl<C> Host<C> {
     /// Updates the gauges, and returns the status that they now show.
     pub(crate) fn refresh(&mut self, now: Time) -> GroupStatus {
         let status = self.status_without_digest(now);
-        let (group, outline) = (&self.base.group, self.base.outline());
+        let group = &self.base.group;
+        let outline = self.base.outline();
         self.log_changes(outline);
         *lock(&group.metrics.last_handover) = self.base.replica.last_handover().copied();
         self.gauges.set(now, outline, &status, &group.metrics, group.identity.node);
@@ -511,7 +517,9 @@ impl<C> Host<C> {
 
     /// Logs the changes for which the replica has no output.
     fn log_changes(&self, outline: Outline) {
-        let (group, node, shown) = (self.base.group.id, self.base.group.identity.node, self.gauges.shown());
+        let group = self.base.group.id;
+        let node = self.base.group.identity.node;
+        let shown = self.gauges.shown();
         match (shown.is_some_and(|shown| shown.is_disk_stalled), outline.is_disk_stalled) {
             (false, true) => tracing::warn!(%group, %node, "the disk is stalled: log writes do not complete"),
             (true, false) => tracing::info!(%group, %node, "the disk completes log writes again"),

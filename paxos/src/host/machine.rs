@@ -74,7 +74,8 @@ pub(super) type FrozenReader = OnceCell<Option<SharedReader>>;
 
 impl Machine {
     pub(super) fn new(machine: Box<dyn AnyMachine>) -> Self {
-        let (mut this, applied) = (Self::starting(Lifecycle::Lent), machine.applied());
+        let mut this = Self::starting(Lifecycle::Lent);
+        let applied = machine.applied();
         this.reclaim(machine, applied);
         this
     }

@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn calls_return_to_the_event_loop_once_they_have_been_fast_for_the_cooldown() {
-        let (mut offload, start) = (Offload::new(false, true), Time::default());
+        let mut offload = Offload::new(false, true);
+        let start = Time::default();
         offload.note(SLOW / 2, start);
         assert!(!offload.is_on(start));
         offload.note(SLOW, start);
@@ -71,7 +72,8 @@ mod tests {
 
     #[test]
     fn without_threads_a_slow_call_changes_nothing() {
-        let (mut offload, now) = (Offload::new(false, false), Time::default());
+        let mut offload = Offload::new(false, false);
+        let now = Time::default();
         offload.note(SLOW, now);
         assert!(!offload.is_on(now));
     }

@@ -108,7 +108,8 @@ impl Reads {
         query: &Bytes,
         clock: impl Fn() -> Time,
     ) -> Option<Bytes> {
-        let (began, queries) = (clock(), slice::from_ref(query));
+        let began = clock();
+        let queries = slice::from_ref(query);
         let (slot, lease_ends) = match read {
             Read::Bounded { max_staleness } if self.freshness.admits(began, max_staleness) => {
                 (Slot::ZERO, None)
@@ -257,7 +258,8 @@ impl Reads {
         }
         cx.io.spawn(Job::new(JobKind::SerialReads, move |runner| {
             let began = runner.now();
-            let (mut executed, mut postponed) = (vec![], vec![]);
+            let mut executed = vec![];
+            let mut postponed = vec![];
             for read in reads {
                 if executed.is_empty() || runner.now().since(began) <= MAX_READ_TIME {
                     executed.push(read.on_machine(&*machine));
@@ -373,7 +375,8 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
     if let Some(why) = refusal {
         cx.io.answer(caller, Answer::Stopped(why.clone()));
     } else if lease.is_none_or(holds) || caller.is_abandoned() {
-        let (applied, by_lease) = (cx.machine.applied(), lease.is_some());
+        let applied = cx.machine.applied();
+        let by_lease = lease.is_some();
         cx.io.answer(caller, Answer::Read { query, result, applied, by_lease, now });
     } else {
         let token = add(cx, caller, query, deadline);

@@ -83,7 +83,8 @@ impl Run {
     /// Removes and returns the part of the run after slot `upto`.
     pub(super) fn split_after(&mut self, upto: Slot) -> Self {
         let at = self.commands.partition_point(|command| command.slot <= upto);
-        let (commands, tokens) = (self.commands.split_off(at), self.tokens.split_off(at));
+        let commands = self.commands.split_off(at);
+        let tokens = self.tokens.split_off(at);
         let bytes = commands.iter().map(|command| COMMAND_BYTES + command.payload.len()).sum();
         self.bytes -= bytes;
         Self { upto: mem::replace(&mut self.upto, upto), commands, tokens, bytes, ..Self::default() }
@@ -141,7 +142,9 @@ fn apply_checked(
     let applied =
         caught("apply panicked", apply).map_err(|why| (Cause::Panic, MachineError(why).irreparable()))?;
     let applied = applied.map_err(|error| (Cause::Error, error))?;
-    let (replies, commands, upto) = (replies.len(), chosen.commands.len(), chosen.upto);
+    let replies = replies.len();
+    let commands = chosen.commands.len();
+    let upto = chosen.upto;
     let breach = if replies != commands {
         format!("apply pushed {replies} replies for {commands} commands; it must push exactly one for each")
     } else if applied != upto {

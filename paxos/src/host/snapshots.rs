@@ -165,7 +165,8 @@ impl Snapshots {
             Err(error @ SnapshotError::Source(_)) => return self.save_failed(cx, upto, &error),
             Err(error) => return self.give_up(cx, upto, &error),
         };
-        let (cancel, began) = (Cancel::clone(&self.cancel), cx.io.clock());
+        let cancel = Cancel::clone(&self.cancel);
+        let began = cx.io.clock();
         let is_checkpoint = cx.replica.wants_checkpoint();
         let kind = if is_checkpoint { JobKind::SaveCheckpoint(upto) } else { JobKind::SaveSnapshot(upto) };
         let job = Job::new(kind, move |runner| {
@@ -310,7 +311,8 @@ impl Snapshots {
             self.opened.retain(|upto, _| cx.machine.steps.restores(*upto));
         }
         let Some(upto) = cx.replica.take_obsolete_snapshots() else { return };
-        let (group, node) = (cx.group.id, cx.group.identity.node);
+        let group = cx.group.id;
+        let node = cx.group.identity.node;
         cx.io.spawn(Job::new(JobKind::RemoveSnapshots, move |runner| {
             let removed = runner.with_store(|store| {
                 store.checkpoints().map_or(Ok(()), |checkpoints| checkpoints.remove_snapshots(group, upto))
@@ -326,7 +328,8 @@ impl Snapshots {
         if let Some((.., rest)) = self.read_ahead.remove(&to).filter(|it| (it.0, it.1) == (upto, offset)) {
             return self.chunk_loaded(cx, request, Ok(rest));
         }
-        let (group, block) = (cx.group.id, max_bytes.max(cx.group.settings.replica.snapshot_chunk_bytes));
+        let group = cx.group.id;
+        let block = max_bytes.max(cx.group.settings.replica.snapshot_chunk_bytes);
         cx.io.spawn(Job::new(JobKind::LoadChunk, move |runner| {
             let chunk = runner.with_store(|store| store.read_chunk(group, upto, offset, block));
             runner.report(Done::ChunkLoaded { request, chunk });
@@ -375,7 +378,8 @@ impl Snapshots {
             return;
         };
         let limit = offset.saturating_add(cx.group.settings.replica.snapshot_chunk_bytes as u64);
-        let (mut parts, mut end) = (Vec::new(), offset);
+        let mut parts = Vec::new();
+        let mut end = offset;
         while (parts.is_empty() || end < limit.min(total))
             && let Some((.., chunk)) =
                 self.to_store.pop_front_if(|it| (it.0, it.1, it.2.total) == (upto, end, total))

@@ -121,7 +121,8 @@ impl Contacts {
 
     /// Records a sighting. Returns the stranger once, when it becomes worth reporting.
     pub(crate) fn sighted(&mut self, group: GroupId, sighting: Sighting, now: Time) -> Option<Stranger> {
-        let (node, is_foreign) = (sighting.node, sighting.foreign.is_some());
+        let node = sighting.node;
+        let is_foreign = sighting.foreign.is_some();
         if !is_foreign && self.is_reached(node, sighting.storage) {
             return None;
         }

@@ -61,7 +61,8 @@ impl Node {
     }
 
     fn receive(&mut self, (from, disk): (u64, u64), message: Message) -> Verdict {
-        let (from, storage) = (NodeId(from), StorageId(disk));
+        let from = NodeId(from);
+        let storage = StorageId(disk);
         let verdict = self.0.check(&self.1, self.2, (from, storage), &message);
         if matches!(verdict, Verdict::Deliver | Verdict::Answer) {
             self.1.step(self.2, Input::Message { from, storage, message });
@@ -88,7 +89,8 @@ impl Node {
 
     /// Whether it would vote for an empty node 2, and count that node's vote for itself.
     fn bootstraps(&mut self) -> (bool, bool) {
-        let (ballot, chosen) = (Ballot { round: 1, node: NodeId(2) }, Slot::ZERO);
+        let ballot = Ballot { round: 1, node: NodeId(2) };
+        let chosen = Slot::ZERO;
         let request = self.receive((2, 20), Message::Canvass { ballot, chosen });
         let grant =
             self.receive((2, 20), Message::CanvassReply { ballot, granted: true, highest: ballot, chosen });
@@ -176,8 +178,9 @@ fn echo_of(incarnation: u64) -> Beat {
 
 #[test]
 fn a_disk_is_a_peer_if_it_echoes_this_incarnation_and_is_not_in_a_foreign_group() {
-    let (mut contacts, node, disk) =
-        (Contacts::new(&Config::default(), Incarnation(5)), NodeId(2), StorageId(20));
+    let mut contacts = Contacts::new(&Config::default(), Incarnation(5));
+    let node = NodeId(2);
+    let disk = StorageId(20);
     let heard =
         [4, 5, 5].map(|incarnation| contacts.heard((node, disk), echo_of(incarnation), at(0), || false));
     assert_eq!(
@@ -216,8 +219,9 @@ fn one_beat_makes_unlisted_nodes_reach_each_other_after_any_restarts() {
 
 #[test]
 fn an_unreached_node_is_reported_once_and_only_if_it_stays_unreached() {
-    let (mut contacts, node, storage) =
-        (Contacts::new(&Config::default(), Incarnation(5)), NodeId(2), StorageId(20));
+    let mut contacts = Contacts::new(&Config::default(), Incarnation(5));
+    let node = NodeId(2);
+    let storage = StorageId(20);
     let mut sighted = |now| contacts.sighted(GroupId(1), Sighting { node, storage, foreign: None }, at(now));
     assert_eq!([0, 4, 5, 6].map(|now| sighted(now).is_some()), [false, false, true, false]);
     assert_eq!(contacts.strangers(at(7)).len(), 1);
@@ -228,7 +232,8 @@ fn an_unreached_node_is_reported_once_and_only_if_it_stays_unreached() {
 #[test]
 fn a_new_replica_that_has_accepted_the_chosen_entry_answers_a_pre_vote() {
     let mut node = Node::empty(false);
-    let (ballot, entries) = (Ballot { round: 1, node: NodeId(1) }, vec![]);
+    let ballot = Ballot { round: 1, node: NodeId(1) };
+    let entries = vec![];
     node.receive((1, 10), Message::Learned { from: Slot(2), entries, chosen: Slot(1) });
     node.receive((2, 20), Message::Learned { from: Slot(1), entries: vec![], chosen: Slot::ZERO });
     let pre_vote = Message::Canvass { ballot: Ballot { round: 2, node: NodeId(2) }, chosen: Slot::ZERO };

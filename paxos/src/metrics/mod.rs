@@ -149,7 +149,8 @@ impl HistogramSnapshot {
     /// histogram, and the last finite bound for a quantile in the overflow bucket.
     pub fn quantile(&self, quantile: f64) -> f64 {
         let wanted = quantile.clamp(0.0, 1.0) * self.count as f64;
-        let (mut lower, mut below) = (0.0, 0);
+        let mut lower = 0.0;
+        let mut below = 0;
         for &(upper, upto) in &self.buckets {
             if upto > 0 && upto as f64 >= wanted {
                 let inside = (wanted - below as f64) / (upto - below).max(1) as f64;

@@ -126,7 +126,8 @@ impl Config {
         if let Some((name, value, max)) = bounds.iter().find(|(_, value, max)| value > max) {
             return Err(format!("{name} is {value}: set it to at most {max}"));
         }
-        let (rate, chunk) = (self.max_snapshot_bytes_per_second, self.replica.snapshot_chunk_bytes);
+        let rate = self.max_snapshot_bytes_per_second;
+        let chunk = self.replica.snapshot_chunk_bytes;
         if rate != 0 && rate < chunk as u64 {
             return Err(format!(
                 "max_snapshot_bytes_per_second is {rate}, less than one chunk \

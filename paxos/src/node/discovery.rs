@@ -43,7 +43,8 @@ where
 pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Discovery>) {
     let node = environment.identity.node;
     let first = environment.config.replica.election_timeout * 2;
-    let (mut pause, mut missing) = (first, BTreeSet::new());
+    let mut pause = first;
+    let mut missing = BTreeSet::new();
     loop {
         // A strict node cannot join before its first search.
         let is_joining = environment.is_strict && lock(&environment.address_book).members().is_empty();

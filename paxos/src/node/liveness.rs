@@ -122,7 +122,8 @@ impl Liveness {
         routes: Arc<Routes>,
         relays: Arc<SharedRelays>,
     ) -> Self {
-        let (interval, silence) = (config.replica.heartbeat_interval, config.replica.election_timeout);
+        let interval = config.replica.heartbeat_interval;
+        let silence = config.replica.election_timeout;
         Self {
             clock,
             time,
@@ -171,8 +172,10 @@ impl Liveness {
     /// Handles an incoming beat. Returns a beat to send back, if one is due.
     pub(super) fn heard(&self, frame: Frame<'_>) -> Result<Option<Beat>, WireError> {
         let Prefix { from, storage, .. } = frame.prefix();
-        let (beat, announcement) = (frame.beat()?, frame.announcement()?);
-        let (mut peers, now) = (lock(&self.peers), self.clock.now());
+        let beat = frame.beat()?;
+        let announcement = frame.announcement()?;
+        let mut peers = lock(&self.peers);
+        let now = self.clock.now();
         let heard =
             lock(&self.contacts).heard((from, storage), beat, now, || self.is_listed((from, storage)));
         if heard.is_newly_reached {
@@ -360,7 +363,8 @@ impl Liveness {
             (peers.health(now), peers.announcements(now), peers.wall_clocks(now))
         };
         let relays = self.relays.routes();
-        let (addresses, connected) = (lock(&self.addresses), lock(&self.connected));
+        let addresses = lock(&self.addresses);
+        let connected = lock(&self.connected);
         let of_peer = |(node, health): (NodeId, peers::PeerHealth)| {
             let announcement = announcements.remove(&node);
             PeerHealth {

@@ -37,11 +37,13 @@ impl Node {
 
 /// Hands over this node's leaderships while it is in maintenance. Runs until aborted.
 pub(super) async fn avoid_leading(environment: Arc<Environment>) {
-    let (liveness, own) = (&environment.liveness, environment.identity.node);
+    let liveness = &environment.liveness;
+    let own = environment.identity.node;
     let mut changes = liveness.maintenance.changes();
     loop {
         let nodes: Vec<_> = liveness.maintenance.remaining().into_keys().collect();
-        let (is_on, reachable) = (nodes.contains(&own), liveness.reachable());
+        let is_on = nodes.contains(&own);
+        let reachable = liveness.reachable();
         for group in environment.routes.all().into_iter().map(Group::without_driver) {
             group.0.notify(Event::Host(host::Event::AvoidLeading(is_on)));
             if !is_on || !group.is_leader() {

@@ -83,7 +83,8 @@ impl Node {
         let removal = tokio::spawn(async move {
             let (identity, extent) = if let Some(Served { handle, ended, .. }) = served {
                 let _ = ended.await;
-                let (identity, extent) = (handle.identity(), handle.0.extent.get().copied());
+                let identity = handle.identity();
+                let extent = handle.0.extent.get().copied();
                 environment.blocking(move || handle.0.guard.close()).await;
                 (identity, extent.ok_or_else(|| environment.stopped())?)
             } else {

@@ -86,8 +86,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_latest_request_wins_even_from_a_clock_that_is_behind() {
-        let (hour, now) = (Duration::from_hours(1), MAX_DURATION * 50);
-        let (up, down) = (Schedule::default(), Schedule::default());
+        let hour = Duration::from_hours(1);
+        let now = MAX_DURATION * 50;
+        let up = Schedule::default();
+        let down = Schedule::default();
         up.set(NodeId(1), hour, now + hour);
         down.merge(up.records(now), now + hour);
         assert_eq!(down.remaining(), [(NodeId(1), hour)].into());

@@ -71,7 +71,9 @@ pub(super) async fn watch_files(environment: Arc<Environment>) {
 }
 
 async fn check_snapshot(environment: &Environment, group: &Group) {
-    let (id, node, guard) = (group.id(), group.node(), group.0.guard.clone());
+    let id = group.id();
+    let node = group.node();
+    let guard = group.0.guard.clone();
     if let Some(Err(error)) = environment.blocking(move || guard.scrub()).await {
         tracing::error!(group = %id, %node, %error, "alarm: the list of skipped commands cannot be written again");
         group.metrics().alarms.increment();

@@ -43,7 +43,8 @@ mod tests {
     #[test]
     fn slow_operations_are_logged_once_per_second_with_a_count_of_suppressed_ones() {
         let mut log = SlowLog::new(Duration::from_millis(10));
-        let (fast, slow) = (Duration::from_millis(9), Duration::from_millis(10));
+        let fast = Duration::from_millis(9);
+        let slow = Duration::from_millis(10);
         let begin = Time::default();
         assert_eq!(log.note(fast, begin), None);
         assert_eq!(log.note(slow, begin), Some(0));

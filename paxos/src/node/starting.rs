@@ -326,7 +326,8 @@ impl Node {
     ) -> Compiled<'_, Result<Group, NodeError>> {
         Box::pin(async move {
             let (_changing, recovered) = self.reserve_group(group)?;
-            let (own, log) = (Provenance::new(self.environment.identity, group), LogState::of(&recovered));
+            let own = Provenance::new(self.environment.identity, group);
+            let log = LogState::of(&recovered);
             let began = Instant::now();
             let before = machine.applied();
             let open = move |store: Option<&dyn SnapshotStore>, machine: &mut dyn StateMachine| {
@@ -397,7 +398,8 @@ impl Node {
         let mut damaged = recovered.damaged.iter().copied().collect();
         let in_force = self.load_membership(group, &membership, recovered, &opened, &mut damaged).await?;
         self.check_store(group, &in_force.membership)?;
-        let (found, distrusted) = (&opened.found, opened.distrusted);
+        let found = &opened.found;
+        let distrusted = opened.distrusted;
         let newest = newest_slot(found);
         let awaits_first_snapshot = self.environment.snapshots.is_some()
             && Fence::begins(recovered)
@@ -431,7 +433,8 @@ impl Node {
             damaged: damaged.into_iter().collect(),
             snapshot: found.newest.clone(),
         };
-        let (guard, metrics) = (Arc::new(guard), Arc::<GroupMetrics>::default());
+        let guard = Arc::new(guard);
+        let metrics = Arc::<GroupMetrics>::default();
         let setup = Setup {
             settings: Settings {
                 replica: self.environment.replica_config.clone(),

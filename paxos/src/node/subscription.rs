@@ -102,8 +102,8 @@ impl Group {
     /// unless it leads or follows a leader.
     #[doc(hidden)]
     pub fn known_chosen(&self) -> Option<Slot> {
-        let (has_leader, applied) =
-            (self.0.leader.borrow().is_some(), Slot(self.0.metrics.applied_index.get()));
+        let has_leader = self.0.leader.borrow().is_some();
+        let applied = Slot(self.0.metrics.applied_index.get());
         has_leader.then(|| lock(&self.0.last_status).replica.known.max(applied))
     }
 
@@ -118,8 +118,8 @@ impl Group {
         let SnapshotHeader { upto, origins, .. } =
             replay::start(&*store, self.id(), remains.trimmed, machine)?;
         let position = Some(Position { slot: upto, origins, checksum: 0 });
-        let (mut subscription, mut done) =
-            (Subscription { group: self.clone(), from: upto.next(), position }, upto);
+        let mut subscription = Subscription { group: self.clone(), from: upto.next(), position };
+        let mut done = upto;
         while done < remains.last {
             for AppliedEntry { slot, commands, skipped } in
                 subscription.next().await.map_err(|why| failed(&why))?
@@ -191,7 +191,8 @@ impl Subscription {
 impl Position {
     fn advance(&mut self, entry: &Entry, skips: &BTreeSet<Skip>) -> AppliedEntry {
         self.slot = self.slot.next();
-        let (slot, mut commands) = (self.slot, Vec::new());
+        let slot = self.slot;
+        let mut commands = Vec::new();
         // A malformed batch is skipped by every replica.
         if entry.kind == EntryKind::Commands
             && let Ok(batch) = batch::decode(&entry.payload)

@@ -82,7 +82,8 @@ pub(super) fn write(
     group: GroupId,
     tombstone: &Tombstone,
 ) -> oneshot::Receiver<()> {
-    let (slot, mut payload) = (slot_of(group), Vec::new());
+    let slot = slot_of(group);
+    let mut payload = Vec::new();
     ciborium::into_writer(tombstone, &mut payload).expect("plain fields can be encoded into memory");
     let entry = Entry { kind: EntryKind::Commands, payload: payload.into() };
     let ops = vec![WriteOp::Accept { group: RESERVED, slot, ballot: Ballot::ZERO, entry }];

@@ -146,7 +146,8 @@ pub(super) struct Watchdog {
 impl Watchdog {
     pub(super) fn start(environment: Arc<Environment>) -> io::Result<Self> {
         let workers = Arc::new(Mutex::new(Vec::new()));
-        let (watched, runtime) = (workers.clone(), runtime::Handle::current());
+        let watched = workers.clone();
+        let runtime = runtime::Handle::current();
         let (running, stopped) = mpsc::channel();
         let period = environment.config.replica.election_timeout / CHECKS_PER_ELECTION_TIMEOUT;
         let thread = thread::Builder::new().name("paxos-watchdog".into()).spawn(move || {

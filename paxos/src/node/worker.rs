@@ -519,7 +519,8 @@ impl Worker {
 
 impl Parked for Worker {
     fn resume(mut self: Box<Self>, stalled: &Activity) -> Arc<Activity> {
-        let (id, activity) = (self.calling, self.iteration.activity.clone());
+        let id = self.calling;
+        let activity = self.iteration.activity.clone();
         let blocked = self.groups.remove(&id).map(|group| LeftBehind {
             group,
             events: Vec::new(),

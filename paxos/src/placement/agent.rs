@@ -90,11 +90,14 @@ impl Agent {
 
     /// Returns after `stop`, when all its tasks have ended.
     pub(super) async fn run(self: Arc<Self>, stop: impl Future<Output = ()>) {
-        let (mut tasks, mut tended) = (JoinSet::new(), BTreeMap::<GroupId, AbortHandle>::new());
-        let (planner, agent) = (self.clone(), self.clone());
+        let mut tasks = JoinSet::new();
+        let mut tended = BTreeMap::<GroupId, AbortHandle>::new();
+        let planner = self.clone();
+        let agent = self.clone();
         tasks.spawn(async move { planning::run(&planner.node, &planner.client).await });
         tasks.spawn(async move { agent.report().await });
-        let (mut stop, mut changes) = (pin!(stop), self.client.map.clone());
+        let mut stop = pin!(stop);
+        let mut changes = self.client.map.clone();
         loop {
             while tasks.try_join_next().is_some() {}
             tended.retain(|_, task| !task.is_finished());
@@ -161,7 +164,8 @@ impl Agent {
     }
 
     fn next_step(&self, map: &Map, group: GroupId, led: Option<(Group, Membership)>) -> Option<Step> {
-        let (entry, own) = (map.groups.get(&group).filter(|_| map.is_enabled())?, self.node.identity());
+        let entry = map.groups.get(&group).filter(|_| map.is_enabled())?;
+        let own = self.node.identity();
         let state = match self.node.group(group).map(|replica| replica.halted()) {
             None => ReplicaState::Closed,
             Some(None) => ReplicaState::Running,
@@ -274,7 +278,8 @@ impl Agent {
                 (id, group.change_membership(members.version, changes, false).await?)
             }
         };
-        let (version, voters) = (sealed.version, sealed.voters().collect());
+        let version = sealed.version;
+        let voters = sealed.voters().collect();
         Ok(self
             .client
             .write(Record::Done { group: group.id(), id, version, voters, fence: group.fence() })
@@ -290,7 +295,8 @@ impl Agent {
     }
 
     async fn registration(&self) -> Option<Record> {
-        let (own, free_bytes) = (self.node.identity(), self.free_bytes().await);
+        let own = self.node.identity();
+        let free_bytes = self.free_bytes().await;
         let address = self.client.home.membership().borrow().member(own.node)?.address.clone();
         let is_current = self.client.local().nodes.get(&own.node).is_some_and(|entry| {
             (entry.storage, &entry.address, &entry.zone) == (own.storage, &address, &self.zone)

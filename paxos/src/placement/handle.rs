@@ -102,7 +102,8 @@ impl Placement {
     }
 
     fn spawn(node: &Arc<Node>, client: Client, agent: Agent) -> Self {
-        let ((stop, mut stopped), (ended, running)) = (watch::channel(false), mpsc::channel(1));
+        let (stop, mut stopped) = watch::channel(false);
+        let (ended, running) = mpsc::channel(1);
         tokio::spawn(async move {
             Arc::new(agent).run(async move { _ = stopped.wait_for(|stop| *stop).await }).await;
             drop(running);
@@ -120,7 +121,8 @@ impl Placement {
         policy: Policy,
         groups: impl IntoIterator<Item = GroupId>,
     ) -> Result<(), Error> {
-        let (groups, home) = (self.new_groups(groups)?, &self.client.home);
+        let groups = self.new_groups(groups)?;
+        let home = &self.client.home;
         home.read_barrier().await?;
         let members = home.membership().borrow().members.clone();
         if let Some(witness) = members.iter().find(|member| member.is_witness()) {
@@ -153,15 +155,16 @@ impl Placement {
         groups: impl IntoIterator<Item = GroupId>,
         nodes: &BTreeSet<NodeId>,
     ) -> Result<(), Error> {
-        let (groups, map) = (self.new_groups(groups)?, self.client.read().await?);
+        let groups = self.new_groups(groups)?;
+        let map = self.client.read().await?;
         let placed = planner::place(&map, nodes, 1, groups.into_iter());
         let placed = placed.ok_or_else(|| Error::Rejected("none of the nodes has registered".into()))?;
         self.client.write(Record::Restore(placed)).await
     }
 
     fn new_groups(&self, groups: impl IntoIterator<Item = GroupId>) -> Result<BTreeSet<GroupId>, Error> {
-        let (groups, home): (BTreeSet<_>, _) =
-            (groups.into_iter().take(MAX_GROUPS + 1).collect(), self.client.home.id());
+        let groups: BTreeSet<_> = groups.into_iter().take(MAX_GROUPS + 1).collect();
+        let home = self.client.home.id();
         if groups.contains(&home) {
             return Err(Error::Rejected(format!("group {home} is the home group; choose other ids")));
         }
@@ -177,7 +180,8 @@ impl Placement {
     ///
     /// One of `groups` is the home group, there would be more than [`MAX_GROUPS`], or the home group has stopped.
     pub async fn create_groups(&self, groups: impl IntoIterator<Item = GroupId>) -> Result<(), Error> {
-        let (mut missing, home) = (self.new_groups(groups)?, &self.client.home);
+        let mut missing = self.new_groups(groups)?;
+        let home = &self.client.home;
         loop {
             let map = self.client.local();
             missing.retain(|group| !map.groups.contains_key(group));
@@ -198,7 +202,8 @@ impl Placement {
     }
 
     async fn try_create(&self, groups: &BTreeSet<GroupId>) -> Result<(), Error> {
-        let (map, home) = (self.client.read().await?, &self.client.home);
+        let map = self.client.read().await?;
+        let home = &self.client.home;
         let peers = self.node.upgrade().into_iter().flat_map(|node| node.peers());
         let up = peers
             .filter(|peer| peer.alive == Some(true))

@@ -51,7 +51,8 @@ impl History {
             self.state = state;
             self.since = now;
         }
-        let (elapsed, probation) = (now - self.since, replace_after.max(SETTLING_TIME));
+        let elapsed = now - self.since;
+        let probation = replace_after.max(SETTLING_TIME);
         if state == State::Current && elapsed >= probation {
             self.outages = 0;
             self.downtime = Duration::ZERO;
@@ -90,7 +91,9 @@ impl Observer {
         status: &Status,
         replace_after: Duration,
     ) -> BTreeMap<NodeId, Health> {
-        let (now, maintenance, mut healths) = (Instant::now(), node.maintenance(), BTreeMap::new());
+        let now = Instant::now();
+        let maintenance = node.maintenance();
+        let mut healths = BTreeMap::new();
         if now - self.next.1 >= ALLOWED_LAG {
             self.expected = self.next.0;
             self.next = (status.chosen, now);

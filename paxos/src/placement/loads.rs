@@ -58,7 +58,8 @@ impl Loads {
 
     /// Adds `count` replicas, which may be negative.
     pub(super) fn add(&mut self, node: NodeId, entry: &GroupEntry, count: i64) {
-        let (size, load) = (self.size(entry), self.nodes.entry(node).or_default());
+        let size = self.size(entry);
+        let load = self.nodes.entry(node).or_default();
         load.replicas += count;
         load.size += count * size;
         load.irregular += if size == UNIT { 0 } else { count * size };
@@ -76,7 +77,9 @@ impl Loads {
     }
 
     pub(super) fn is_improved(&self, entry: &GroupEntry, from: NodeId, to: NodeId) -> bool {
-        let (size, from, to) = (self.size(entry), self.get(from), self.get(to));
+        let size = self.size(entry);
+        let from = self.get(from);
+        let to = self.get(to);
         let fluctuation = (from.irregular + to.irregular) / 16;
         let by_count = (from.replicas - to.replicas - 1) * UNIT * UNIT;
         by_count + SIZE_WEIGHT * size * (from.size - to.size - size - fluctuation) >= UNIT * UNIT / 2

@@ -208,8 +208,8 @@ impl<'a> Planner<'a> {
         reason: Reason,
     ) -> Option<NodeId> {
         self.map.nodes.keys().copied().filter(|node| self.can_take(*node, entry)).min_by_key(|node| {
-            let (is_busy, zone) =
-                (self.receiving.contains(node), neighbors(self.map, &entry.voters, from, *node));
+            let is_busy = self.receiving.contains(node);
+            let zone = neighbors(self.map, &entry.voters, from, *node);
             let is_tight = !self.loads.has_headroom(*node, self.free_bytes(*node), entry);
             let suitability =
                 (!entry.pinned.contains(node), zone, is_busy && reason == Reason::Repair, is_tight);
@@ -395,8 +395,8 @@ impl Planner<'_> {
 
     fn balance(&mut self) {
         let nodes: Vec<_> = self.relevant().filter(|node| !self.map.is_draining(*node)).collect();
-        let (total, count) =
-            (nodes.iter().map(|node| self.load(*node)).sum::<i64>(), nodes.len().cast_signed() as i64);
+        let total = nodes.iter().map(|node| self.load(*node)).sum::<i64>();
+        let count = nodes.len().cast_signed() as i64;
         for to in self.receivers() {
             let improving =
                 self.movable(to).filter(|(_, entry, from)| self.loads.is_improved(entry, *from, to));

@@ -18,7 +18,8 @@ pub(super) async fn run(node: &Node, client: &Client) {
     client
         .home
         .while_leader(|_| async {
-            let (mut observer, mut changes) = (Observer::default(), client.map.clone());
+            let mut observer = Observer::default();
+            let mut changes = client.map.clone();
             let mut drained = BTreeMap::new();
             while !matches!(timeout(INTERVAL, changes.changed()).await, Ok(Err(_))) {
                 if !client.local().is_enabled() {
@@ -40,7 +41,8 @@ async fn plan(
     drained: &mut BTreeMap<NodeId, Instant>,
 ) -> Result<(), Error> {
     // The map comes first, so that every node in it has had the chance to appear in the membership.
-    let (map, group) = (client.local(), &client.home);
+    let map = client.local();
+    let group = &client.home;
     let status = group.status_without_digest().await.replica;
     if status.leader.is_none_or(|ballot| ballot.node != group.node()) {
         return Ok(());

@@ -235,7 +235,9 @@ impl Map {
         }
         groups.iter().for_each(|group| _ = self.groups.entry(*group).or_default());
         for entry in self.groups.values_mut() {
-            let (voters, version, fence) = (nodes.clone(), entry.version, entry.fence);
+            let voters = nodes.clone();
+            let version = entry.version;
+            let fence = entry.fence;
             *entry = GroupEntry { voters, version, fence, is_unconfirmed: true, ..GroupEntry::default() };
         }
         self.policy = policy;

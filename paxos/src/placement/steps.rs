@@ -134,7 +134,8 @@ fn seal(id: Option<u64>, members: &Membership) -> LeaderStep {
 
 /// Gives a member the address and the priority that the map has for it.
 fn updates(map: &Map, entry: &GroupEntry, member: &Member) -> impl Iterator<Item = Change> + use<> {
-    let (node, priority) = (member.node, u8::from(entry.preferred_leader == Some(member.node)));
+    let node = member.node;
+    let priority = u8::from(entry.preferred_leader == Some(member.node));
     let address = map.nodes.get(&node).map(|it| &it.address).filter(|address| **address != member.address);
     let moved = address.map(|address| Change::SetAddress { node, address: address.clone() });
     moved.into_iter().chain((priority != member.priority).then_some(Change::SetPriority { node, priority }))

@@ -59,7 +59,8 @@ impl History {
 
     fn finish(&mut self, group: GroupId) {
         let entry = self.map.groups[&group].clone();
-        let (moving, version) = (entry.moving.unwrap(), entry.version + 3);
+        let moving = entry.moving.unwrap();
+        let version = entry.version + 3;
         let voters =
             entry.voters.into_iter().filter(|it| Some(*it) != moving.from).chain(moving.to).collect();
         self.apply(Record::Ready { group, id: moving.id });
@@ -91,14 +92,15 @@ impl History {
 fn growth_balances_the_nodes_and_moves_little_more_than_the_shares_of_the_new_ones() {
     for seed in search::seeds(0..2) {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (groups, mut nodes) = (random.u32(16..=64), 3);
+        let groups = random.u32(16..=64);
+        let mut nodes = 3;
         let mut history = History::new(groups, 1);
         while nodes < 30 {
             let added = random.u64(1..=9);
             nodes += added;
             history.add_nodes(nodes, 1);
-            let (moves, share) =
-                (history.settle(&mut random), (3 * u64::from(groups)).div_ceil(nodes) * added);
+            let moves = history.settle(&mut random);
+            let share = (3 * u64::from(groups)).div_ceil(nodes) * added;
             assert!(moves as u64 * 10 <= share * 12, "seed {seed}: {moves} moves for a share of {share}");
             assert!(
                 history.loads().last().unwrap() - history.loads().first().unwrap() <= 1,
@@ -111,7 +113,8 @@ fn growth_balances_the_nodes_and_moves_little_more_than_the_shares_of_the_new_on
 
 #[test]
 fn a_group_never_gives_up_a_zone_for_balance() {
-    let (mut history, mut random) = (History::new(24, 3), fastrand::Rng::with_seed(1));
+    let mut history = History::new(24, 3);
+    let mut random = fastrand::Rng::with_seed(1);
     history.add_nodes(4, 3);
     assert_eq!((history.settle(&mut random), history.loads()), (12, [12, 24].into()));
 }
@@ -176,8 +179,10 @@ fn skewed(random: &mut fastrand::Rng, groups: u32) -> Vec<(GroupId, u64)> {
 fn skewed_sizes_are_balanced_and_their_fluctuation_does_not_keep_replicas_moving() {
     for seed in search::seeds(0..5) {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (groups, nodes) = (random.u32(12..=48), random.u64(4..=12));
-        let (mut history, sizes) = (History::new(groups, 1), skewed(&mut random, groups));
+        let groups = random.u32(12..=48);
+        let nodes = random.u64(4..=12);
+        let mut history = History::new(groups, 1);
+        let sizes = skewed(&mut random, groups);
         history.add_nodes(nodes, 1);
         history.settle(&mut random);
         history.apply(Record::Sizes(sizes.clone()));
@@ -185,8 +190,8 @@ fn skewed_sizes_are_balanced_and_their_fluctuation_does_not_keep_replicas_moving
 
         let map = &history.map;
         let bytes = |node: &NodeId| map.groups_on(*node).map(|group| map.groups[&group].bytes).sum::<u64>();
-        let (mean, largest) =
-            (map.nodes.keys().map(bytes).sum::<u64>() / nodes, sizes.iter().map(|it| it.1).max());
+        let mean = map.nodes.keys().map(bytes).sum::<u64>() / nodes;
+        let largest = sizes.iter().map(|it| it.1).max();
         let fullest = map.nodes.keys().map(bytes).max().unwrap();
         assert!(fullest <= largest.unwrap() + mean * 5 / 4, "seed {seed}\n{map}");
 
@@ -203,7 +208,8 @@ fn skewed_sizes_are_balanced_and_their_fluctuation_does_not_keep_replicas_moving
 
 #[test]
 fn groups_of_the_same_count_but_not_the_same_size_are_exchanged() {
-    let (mut history, mut random) = (History::new(8, 1), fastrand::Rng::with_seed(1));
+    let mut history = History::new(8, 1);
+    let mut random = fastrand::Rng::with_seed(1);
     history.add_nodes(6, 1);
     history.settle(&mut random);
     let large: Vec<_> = history.map.groups_on(NodeId(1)).collect();
@@ -222,7 +228,8 @@ fn groups_of_the_same_count_but_not_the_same_size_are_exchanged() {
 #[test]
 fn release_0_2_2_reaches_the_same_digest_although_it_ignores_a_pin() {
     let mut history = History::new(1, 1);
-    let (mut older, revision) = (history.map.clone(), history.map.revision);
+    let mut older = history.map.clone();
+    let revision = history.map.revision;
     older.apply(Record::Planned { revision, plan: Plan::default() }).unwrap();
     let plan = Plan { pin: Some((GROUP, [NodeId(1)].into())), ..Plan::default() };
     history.apply(Record::Planned { revision, plan });

@@ -74,7 +74,8 @@ pub enum Plan {
 /// rather than dead machines. Dead learners do not count, or they could never be removed.
 pub fn outage(policy: Policy, members: &[Observed<'_>]) -> Option<String> {
     let counted = || members.iter().filter(|it| it.is_voter || !it.health.is_dead(policy.replace_after));
-    let (down, all) = (counted().filter(|it| it.health.is_down()).count(), counted().count());
+    let down = counted().filter(|it| it.health.is_down()).count();
+    let all = counted().count();
     (3 * down >= all).then(|| format!("a third or more of the nodes are down ({down} of {all})"))
 }
 
@@ -90,7 +91,8 @@ pub fn plan(policy: Policy, members: &[Observed<'_>]) -> Plan {
     let spares = || learners.iter().filter(|it| is_stable(it));
     // A witness is the last to get a vote and the first to lose it, and never takes the place of a copy of the data.
     let rank = |it: &&&Observed<'_>| (it.is_witness, voters_in(it.zone), Reverse(it.priority), it.id);
-    let (best, worst) = (spares().min_by_key(rank), voters.iter().max_by_key(rank));
+    let best = spares().min_by_key(rank);
+    let worst = voters.iter().max_by_key(rank);
     let successor = |voter: &Observed<'_>| {
         spares()
             .filter(|it| voter.is_witness || !it.is_witness)

@@ -37,7 +37,8 @@ pub(crate) fn encode(record: &impl Serialize) -> Vec<u8> {
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let mut rest = bytes.strip_prefix(&[FORMAT])?;
     let record = ciborium::from_reader(&mut rest).ok()?;
-    let (checked, checksum) = (bytes.get(..bytes.len() - rest.len())?, rest.first_chunk()?);
+    let checked = bytes.get(..bytes.len() - rest.len())?;
+    let checksum = rest.first_chunk()?;
     (crc32c::crc32c(checked) == u32::from_le_bytes(*checksum)).then_some(record)
 }
 

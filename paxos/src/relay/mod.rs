@@ -114,12 +114,13 @@ impl Relays {
         links: BTreeMap<NodeId, Link>,
         now: Time,
     ) -> (Vec<(NodeId, Outgoing)>, Vec<Change>) {
-        let (links_before, routes_before) =
-            (mem::replace(&mut self.links, links), mem::take(&mut self.routes));
+        let links_before = mem::replace(&mut self.links, links);
+        let routes_before = mem::take(&mut self.routes);
         let links = &self.links;
         self.probed.retain(|_, (relay, at)| works(links, *relay) && now.since(*at) < self.max_silence);
         self.broken_since.retain(|peer, _| links.contains_key(peer) && !works(links, *peer));
-        let (mut probes, mut changes) = (Vec::new(), Vec::new());
+        let mut probes = Vec::new();
+        let mut changes = Vec::new();
         for (&peer, link) in links.iter().filter(|(_, link)| **link != Link::TwoWay) {
             if now.since(*self.broken_since.entry(peer).or_insert(now)) < self.max_silence * GRACE_TIMEOUTS {
                 continue;
@@ -149,14 +150,17 @@ impl Relays {
 
     /// The relay and the frame to send to it, or `None` if `frame` must use the direct link.
     pub(crate) fn wrap(&self, to: NodeId, frame: &Outgoing) -> Option<(NodeId, Outgoing)> {
-        let (relay, (origin, target)) = (*self.routes.get(&to)?, self.path_to(to)?);
+        let relay = *self.routes.get(&to)?;
+        let (origin, target) = self.path_to(to)?;
         Some((relay, Relayed::wrap(origin, target, frame)?.encode(self.own).ok()?))
     }
 
     /// Handles a frame for which [`Frame::is_relayed`] holds.
     pub(crate) fn receive(&mut self, frame: Frame<'_>, now: Time) -> Result<Arrival, WireError> {
-        let (sender, relayed) = (frame.prefix().from, frame.relayed()?);
-        let (origin, target) = (relayed.origin.node, relayed.target.node);
+        let sender = frame.prefix().from;
+        let relayed = frame.relayed()?;
+        let origin = relayed.origin.node;
+        let target = relayed.target.node;
         // A member at another address is another acceptor, so all three nodes must mean the same processes.
         let is_known = |endpoint: Endpoint| self.endpoints.get(&endpoint.node) == Some(&endpoint);
         if !is_known(relayed.origin) || !is_known(relayed.target) || !works(&self.links, sender) {

@@ -64,7 +64,8 @@ impl Network {
             self.now = self.now.plus(Duration::from_millis(25));
             let is_cut = |peer: u64| self.cuts.contains(&[node.min(peer), node.max(peer)]);
             let link = |peer| (NodeId(peer), if is_cut(peer) { Link::Silent } else { Link::TwoWay });
-            let (links, now) = ((1..=4).filter(|peer| *peer != node).map(link).collect(), self.now);
+            let links = (1..=4).filter(|peer| *peer != node).map(link).collect();
+            let now = self.now;
             let (probes, changes) = self.node(node).tick(links, now);
             probes.iter().for_each(|(to, probe)| _ = self.send(*to, probe));
             seen.extend(changes.into_iter().filter(|_| node == 1));

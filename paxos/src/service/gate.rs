@@ -85,7 +85,8 @@ impl Gate {
     }
 
     pub(super) fn versions(&self) -> Versions {
-        let (own, peers) = ((self.group.node(), self.own_version), self.liveness.health());
+        let own = (self.group.node(), self.own_version);
+        let peers = self.liveness.health();
         let members = Versions::of(own, &self.membership.borrow(), &peers);
         match self.liveness.cluster.get() {
             Some(cluster) => members.within(Versions::of(own, &cluster.borrow(), &peers)),

@@ -106,7 +106,8 @@ impl<S: Service> Handle<S> {
         read: Read,
         query: &S::Query,
     ) -> impl Future<Output = Result<S::Answer, Error>> + Send + use<S> {
-        let (endpoint, query) = (self.endpoint.clone(), encode_query(query).map_err(rejected));
+        let endpoint = self.endpoint.clone();
+        let query = encode_query(query).map_err(rejected);
         async move { decode_answer(&endpoint.query(read, query?).await?) }
     }
 
@@ -116,7 +117,8 @@ impl<S: Service> Handle<S> {
         &self,
         query: &S::Query,
     ) -> impl Future<Output = Result<(S::Answer, Position), Error>> + Send + use<S> {
-        let (endpoint, query) = (self.endpoint.clone(), encode_query(query).map_err(rejected));
+        let endpoint = self.endpoint.clone();
+        let query = encode_query(query).map_err(rejected);
         async move {
             Self::require_feed()?;
             let answer = endpoint.query(Read::Linearizable, Query::Positioned(&query?).encode()).await?;

@@ -94,8 +94,10 @@ impl<S: Service> Replica<S> {
     ) -> Result<Self, NodeError> {
         Self::announce(node)?;
         let liveness = node.liveness();
-        let (active_version, applied) = (machine.version.subscribe(), Arc::new(machine.applied.subscribe()));
-        let (published, sender) = (machine.published.clone(), Arc::downgrade(&machine.applied));
+        let active_version = machine.version.subscribe();
+        let applied = Arc::new(machine.applied.subscribe());
+        let published = machine.published.clone();
+        let sender = Arc::downgrade(&machine.applied);
         let is_on_disk = machine.persistent().is_some();
         let group = origin.start(node, group, machine).await?;
         if is_on_disk && !planted::is(Bug::ShutdownWithoutCheckpoint) {
@@ -127,7 +129,8 @@ impl<S: Service> Replica<S> {
     ///
     /// The node already announces something else, or the version is 0.
     pub fn announce(node: &Node) -> Result<(), NodeError> {
-        let (liveness, announcement) = (node.liveness(), versions::announcement(S::VERSION));
+        let liveness = node.liveness();
+        let announcement = versions::announcement(S::VERSION);
         if S::VERSION == 0 {
             return Err(NodeError::Configuration(
                 "the service's `VERSION` is 0; it must be at least 1".into(),

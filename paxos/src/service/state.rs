@@ -192,8 +192,12 @@ impl State {
         let mut read = |bytes: &mut [u8]| {
             from.read_exact(bytes).map_err(|error| MachineError(format!("cannot read the snapshot: {error}")))
         };
-        let (mut magic, mut version, mut time, mut length) = ([0; 4], [0; 4], [0; 8], [0; 8]);
-        let (mut state, mut history) = (Self::default(), None);
+        let mut magic = [0; 4];
+        let mut version = [0; 4];
+        let mut time = [0; 8];
+        let mut length = [0; 8];
+        let mut state = Self::default();
+        let mut history = None;
         read(&mut magic)?;
         if ![MAGIC, EXTENDED_MAGIC].contains(&magic) {
             return Ok((state, None, io::Cursor::new(magic.to_vec()).chain(from)));

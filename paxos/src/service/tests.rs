@@ -77,7 +77,8 @@ fn command(slot: Slot, sequence: u64, payload: &Bytes) -> ApplyCommand {
 
 /// Applies the commands as the next slot.
 fn apply(machine: &mut impl StateMachine, commands: &[Bytes]) -> Result<Vec<Bytes>, MachineError> {
-    let (upto, mut replies) = (machine.applied().next(), Vec::new());
+    let upto = machine.applied().next();
+    let mut replies = Vec::new();
     let commands: Vec<_> =
         (0..).zip(commands).map(|(index, payload)| command(upto, index, payload)).collect();
     machine.apply(Chosen { upto, commands: &commands }, &mut replies).map(|()| replies)
@@ -137,7 +138,8 @@ fn an_absurd_time_is_limited() {
 
 #[test]
 fn until_the_first_raise_it_is_interchangeable_with_its_sessions() {
-    let (mut old, mut new) = (sessions(), machine::<1>());
+    let mut old = sessions();
+    let mut new = machine::<1>();
     let commands = [first_call(&mut old), first_call(&mut new), bare()];
     assert_eq!(apply(&mut old, &commands), apply(&mut new, &commands));
     assert_eq!((snapshot(&old), old.digest()), (snapshot(&new), new.digest()));
@@ -150,7 +152,8 @@ fn until_the_first_raise_it_is_interchangeable_with_its_sessions() {
 /// A database that is ahead of its checkpoint replays the raise without executing it.
 #[test]
 fn a_node_that_has_missed_the_raise_halts_at_the_next_command() {
-    let (mut old, mut upgraded) = (sessions(), machine::<1>());
+    let mut old = sessions();
+    let mut upgraded = machine::<1>();
     let call = stamp(1, 1, &first_call(&mut old));
     upgraded.restore(old.applied(), &mut &snapshot(&old)[..]).unwrap();
     let commands = [call];
@@ -170,7 +173,8 @@ fn an_older_version_halts_at_the_raise_and_rejects_later_snapshots() {
 
 #[test]
 fn the_log_of_a_service_without_sessions_is_not_silently_dropped() {
-    let (mut machine, foreign) = (machine::<1>(), encode_command(&()).unwrap());
+    let mut machine = machine::<1>();
+    let foreign = encode_command(&()).unwrap();
     assert!(apply(&mut machine, std::slice::from_ref(&foreign)).unwrap_err().0.contains("without a session"));
     assert_eq!(apply(&mut machine, &[raise(1), foreign]).unwrap()[1], Answer::Malformed.encode());
 }
@@ -208,7 +212,8 @@ fn the_stored_forms_are_stable() {
 #[test]
 fn a_replica_with_a_snapshot_of_0_2_3_has_the_same_tokens_from_the_next_version_on() {
     for clock_ms in [1, 5, 9] {
-        let (mut replayed, mut loaded) = (machine::<2>(), machine::<2>());
+        let mut replayed = machine::<2>();
+        let mut loaded = machine::<2>();
         apply(&mut replayed, &[raise(1), bare(), bare()]).unwrap();
         let new = snapshot(&replayed);
         let sessions = new.windows(4).position(|bytes| bytes == b"PSES").unwrap();

@@ -360,7 +360,8 @@ impl<P: Proposer> Inner<P> {
     ) {
         let mut timeouts = 0;
         for attempt in 0.. {
-            let (acked, stamp_ms) = (self.acked(reservation), stamp_ms());
+            let acked = self.acked(reservation);
+            let stamp_ms = stamp_ms();
             let mut buffer = BytesMut::with_capacity(
                 pending.iter().map(|item| Call::MAX_BYTES + commands[item.index].len()).sum(),
             );
@@ -371,7 +372,8 @@ impl<P: Proposer> Inner<P> {
                 buffer.split().freeze()
             });
             let calls: Vec<Bytes> = calls.collect();
-            let (began, timeout) = (Instant::now(), self.attempt_timeout(&calls, timeouts));
+            let began = Instant::now();
+            let timeout = self.attempt_timeout(&calls, timeouts);
             let (at, outcomes) = self.attempt(calls, timeout, deadline).await;
             timeouts += usize::from(began.elapsed() >= timeout);
             let mut expired = false;

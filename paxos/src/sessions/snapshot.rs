@@ -190,7 +190,8 @@ impl Tables {
         let mut used_ms = 0;
         for _ in 0..count {
             let session = read_session(from, &limits)?;
-            let (low, high) = (session.acked, session.acked.saturating_add(limits.max_window));
+            let low = session.acked;
+            let high = session.acked.saturating_add(limits.max_window);
             ensure(
                 session.id <= table.last_id && !table.contains(session.id),
                 "an unassigned or duplicate session id",
@@ -200,7 +201,8 @@ impl Tables {
                 "sessions that are not in LRU order",
             )?;
             used_ms = session.used_ms;
-            let (next, ahead) = (session.next, session.ahead.clone());
+            let next = session.next;
+            let ahead = session.ahead.clone();
             let index = table.insert(session);
             for reply in read_replies(from)? {
                 let executed = reply.sequence < next || ahead.contains(&reply.sequence);
@@ -247,7 +249,9 @@ fn read_clock_offset(from: &mut &[u8]) -> Result<ClockOffset, MachineError> {
 
 fn read_replies(from: &mut &[u8]) -> Result<Vec<CachedReply>, MachineError> {
     let cached = |from: &mut &[u8]| {
-        let (sequence, age, length) = (number(from)?, number(from)?, size(from)?);
+        let sequence = number(from)?;
+        let age = number(from)?;
+        let length = size(from)?;
         let reply = from.split_off(..length).ok_or_else(cut)?;
         Ok(CachedReply { sequence, age, reply: Answer::wrap(reply) })
     };

@@ -254,7 +254,8 @@ impl Table {
             self.by_use.insert(self.uses, index);
         }
         self.recent = Some((call.session, index));
-        let (sequence, acked) = (call.sequence, session.acked.max(call.acked));
+        let sequence = call.sequence;
+        let acked = session.acked.max(call.acked);
         if sequence < acked {
             return steps.push(Step::Answer(Answer::Stale));
         }

@@ -56,7 +56,8 @@ pub(crate) fn try_reopen<E: From<SnapshotError> + From<MachineError>>(
     };
     let mut provenance = [0; Provenance::BYTES];
     from.read_exact(&mut provenance).map_err(|error| SnapshotError::io("reading a checkpoint", error))?;
-    let (group, upto) = (own.group, header.upto);
+    let group = own.group;
+    let upto = header.upto;
     if provenance != own.to_bytes() {
         return Ok(None);
     }

@@ -104,7 +104,8 @@ impl Held {
     ) -> Result<Received, SnapshotError> {
         let is_of = |partial: &Partial| partial.progress.is_of(upto, chunk);
         if !self.partial.as_ref().is_some_and(is_of) && offset == 0 {
-            let (total, bytes) = (chunk.total, 0);
+            let total = chunk.total;
+            let bytes = 0;
             self.partial = Some(Partial { progress: Progress { upto, total, bytes }, bytes: Vec::new() });
         }
         let Some(Partial { progress, bytes }) = self.partial.as_mut().filter(|partial| is_of(partial)) else {

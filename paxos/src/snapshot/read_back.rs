@@ -91,7 +91,8 @@ where
                 on_deep_stack(scope, move || check(&mut BufReader::with_capacity(CHUNK_BYTES, reader)))?;
             // `tee` closes both pipes when it returns, which unblocks both threads.
             let stored = tee(written, to, copy);
-            let (wrote, checked) = (joined(writing), joined(checking));
+            let wrote = joined(writing);
+            let checked = joined(checking);
             stored?;
             wrote?;
             checked.map_err(|error| {

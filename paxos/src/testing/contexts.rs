@@ -22,7 +22,8 @@ const SLOTS_PER_OUTAGE: u64 = 64;
 impl QueryClock for Slot {
     fn read(&self) -> Stamp {
         let millis = |slot: u64| (START + Duration::from_secs(slot.min(u32::MAX.into()))).as_millis() as u64;
-        let (time_ms, since_ms) = (millis(self.0), millis(self.0 - self.0 % SLOTS_PER_OUTAGE));
+        let time_ms = millis(self.0);
+        let since_ms = millis(self.0 - self.0 % SLOTS_PER_OUTAGE);
         Stamp {
             has_key: false,
             time_ms,

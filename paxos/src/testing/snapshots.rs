@@ -304,7 +304,8 @@ fn a_piece_that_does_not_follow_changes_nothing(fixture: &mut Fixture<'_>) -> Ou
 }
 
 fn another_snapshot_begins_anew(fixture: &mut Fixture<'_>) -> Outcome {
-    let (old, new) = (fixture.transferred(A, 9, 1_000)?, fixture.transferred(A, 12, 2_000)?);
+    let old = fixture.transferred(A, 9, 1_000)?;
+    let new = fixture.transferred(A, 12, 2_000)?;
     store_piece(fixture.store(), 9, &old, 0..500)?;
     let stored = store_piece(fixture.store(), 12, &new, 500..600)?;
     ensure!(stored == Received::UpTo(0), "nothing of it is stored yet: {stored:?}");
@@ -348,7 +349,8 @@ fn a_damaged_transfer_is_never_a_snapshot(fixture: &mut Fixture<'_>) -> Outcome 
 fn exchanged_parts_are_noticed(fixture: &mut Fixture<'_>) -> Outcome {
     // Both snapshots are valid and have the same length, so only a checksum over the whole file can detect
     // this.
-    let (one, other) = (fixture.transferred(A, 20, 300_000)?, fixture.transferred(A, 21, 300_000)?);
+    let one = fixture.transferred(A, 20, 300_000)?;
+    let other = fixture.transferred(A, 21, 300_000)?;
     ensure!(one.len() == other.len(), "{} and {} bytes", one.len(), other.len());
     for cut in (0..one.len()).step_by(10_007).skip(1) {
         let mixed: Bytes = [&one[..cut], &other[cut..]].concat().into();
@@ -393,7 +395,8 @@ fn threads_may_save_send_and_receive_at_once(fixture: &mut Fixture<'_>) -> Outco
     save(fixture.store(), B, 1, 50_000)?;
     let store: Arc<dyn SnapshotStore> = Arc::from(fixture.store.take().expect("the store was just used"));
     let worker = |work: fn(&dyn SnapshotStore, &Bytes) -> Outcome| {
-        let (store, sent) = (store.clone(), sent.clone());
+        let store = store.clone();
+        let sent = sent.clone();
         thread::spawn(move || work(&*store, &sent))
     };
     let workers = [

@@ -90,7 +90,8 @@ impl Log {
             let count = COMMANDS[entries.len() % COMMANDS.len()];
             let commands = rest.by_ref().take(count).map(|(payload, index): (_, u64)| {
                 // Two nodes alternate, and each restarts after ten commands.
-                let (node, nth) = (NodeId(1 + index % 2), index / 2);
+                let node = NodeId(1 + index % 2);
+                let nth = index / 2;
                 let id = ProposalId { node, incarnation: Incarnation(1 + nth / 10), sequence: 1 + nth % 10 };
                 ApplyCommand { slot, ballot, id, payload: payload.clone() }
             });

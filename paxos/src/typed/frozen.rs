@@ -38,7 +38,8 @@ pub(super) struct Clones(Arc<AtomicBool>);
 impl Clones {
     pub(super) fn freeze<M: Clone>(&self, state: &M, initial: Option<Box<M>>) -> Frozen<M> {
         let began = Instant::now();
-        let (state, took) = (state.clone(), began.elapsed());
+        let state = state.clone();
+        let took = began.elapsed();
         if took >= SLOW_CLONE {
             tracing::warn!(
                 millis = took.as_millis() as u64,

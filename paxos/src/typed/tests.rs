@@ -66,7 +66,8 @@ fn round_trip<M: TypedStateMachine>(state: M, other: M) -> Result<M, String> {
     let source = Typed::new(state).snapshot().unwrap();
     source.write_to(&mut bytes).map_err(|error| error.to_string())?;
     bytes.extend(b"what follows");
-    let (mut machine, mut from) = (Typed::new(other), &bytes[..]);
+    let mut machine = Typed::new(other);
+    let mut from = &bytes[..];
     machine.restore(Slot(1), &mut from).map_err(|error| error.to_string())?;
     assert_eq!(from, b"what follows", "nothing beyond the state is read");
     Ok(machine.state)
@@ -215,7 +216,8 @@ fn a_state_that_does_not_round_trip_is_never_saved() {
 
 #[test]
 fn replicas_can_be_compared_by_their_digests() {
-    let (mut one, mut other) = (Typed::new(Sum(0)), Typed::new(Sum(0)));
+    let mut one = Typed::new(Sum(0));
+    let mut other = Typed::new(Sum(0));
     let add = |number: i64| [encode_command(&number).unwrap()];
     run(&mut one, &add(6)).unwrap();
     run(&mut other, &add(5)).unwrap();

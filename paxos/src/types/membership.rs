@@ -128,7 +128,8 @@ impl Membership {
     /// Whether the voters that satisfy `has` form a quorum. Calls `has` once per voter. False if there are no
     /// voters.
     pub fn is_quorum(&self, mut has: impl FnMut(&Member) -> bool) -> bool {
-        let (mut voters, mut with) = (0, 0);
+        let mut voters = 0;
+        let mut with = 0;
         for voter in self.voting() {
             voters += 1;
             with += usize::from(has(voter));

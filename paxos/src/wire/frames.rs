@@ -34,8 +34,8 @@ impl Frames {
                 let found = rest.len();
                 return Err(WireError::Length { found, told: declared });
             };
-            let (found, declared) =
-                (crc32c::crc32c(&frame[CHECKSUMMED_FROM..]), (&frame[CHECKSUM]).get_u32_le());
+            let found = crc32c::crc32c(&frame[CHECKSUMMED_FROM..]);
+            let declared = (&frame[CHECKSUM]).get_u32_le();
             if found != declared {
                 return Err(WireError::Checksum { found, told: declared });
             }

@@ -94,7 +94,8 @@ impl Relayed {
 
     /// Encodes the frame for its next hop.
     pub(crate) fn encode(self, sender: Identity) -> Result<Outgoing, WireError> {
-        let (Identity { cluster, node: from, storage }, lane) = (sender, self.lane);
+        let Identity { cluster, node: from, storage } = sender;
+        let lane = self.lane;
         Outgoing::of(&(Prefix { cluster, from, storage, group: NO_GROUP }, self), lane)
     }
 }

@@ -55,7 +55,8 @@ impl FrameWriter {
     }
 
     fn checksum(&self) -> u32 {
-        let (mut checksum, mut from) = (0, CHECKSUMMED_FROM);
+        let mut checksum = 0;
+        let mut from = CHECKSUMMED_FROM;
         for (at, value) in &self.large {
             checksum = crc32c::crc32c_append(checksum, &self.buffer[from..*at]);
             checksum = crc32c::crc32c_append(checksum, value);

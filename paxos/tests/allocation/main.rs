@@ -172,7 +172,8 @@ fn capturing_a_snapshot_does_not_copy_the_sessions() {
         let command =
             |payload| ApplyCommand { slot, ballot: Ballot::default(), id: ProposalId::default(), payload };
         let commands: Vec<_> = payloads.into_iter().map(command).collect();
-        let (mut replies, upto) = (Vec::new(), slot);
+        let mut replies = Vec::new();
+        let upto = slot;
         let commands = &commands[..];
         machine.apply(Chosen { upto, commands }, &mut replies).unwrap();
         replies
@@ -184,7 +185,8 @@ fn capturing_a_snapshot_does_not_copy_the_sessions() {
             let Some(Answer::Opened(session)) = Answer::decode(opened) else {
                 panic!("no session was opened");
             };
-            let (acked, stamp_ms) = (1, 1);
+            let acked = 1;
+            let stamp_ms = 1;
             Call { session, sequence, acked, stamp_ms }.encode(&[7; 100])
         };
         run(opened.iter().map(call).collect());

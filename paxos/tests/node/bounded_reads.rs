@@ -20,7 +20,8 @@ async fn a_learner_reads_locally_and_sees_its_own_writes() {
     cluster.leader().await;
     cluster.join(4).await;
     cluster.change(1, Change::AddLearner { node: NodeId(4), address: "node-4".into() }).await;
-    let (learner, mut expected) = (cluster.group(4), String::new());
+    let learner = cluster.group(4);
+    let mut expected = String::new();
     assert_eq!(read(&learner).await.unwrap(), "");
     for pause in 1..=20 {
         sleep(Duration::from_secs(pause)).await;

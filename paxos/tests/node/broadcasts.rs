@@ -15,7 +15,8 @@ async fn broadcasts_reach_every_peer_once_and_in_order() {
     let come = Arc::new(Notify::new());
     let taken: Vec<_> = (1..=3).map(|_| Arc::new(Mutex::new(Vec::new()))).collect();
     for (node, taken) in cluster.nodes.values().zip(&taken) {
-        let (taken, come) = (Arc::clone(taken), Arc::clone(&come));
+        let taken = Arc::clone(taken);
+        let come = Arc::clone(&come);
         node.on_broadcast(move |from, message| {
             taken.lock().unwrap().push((from, message));
             come.notify_one();

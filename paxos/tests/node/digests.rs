@@ -108,7 +108,8 @@ async fn a_member_that_joins_with_a_different_state_raises_an_alarm_everywhere()
 
 #[tokio::test(start_paused = true)]
 async fn a_stable_digest_quarantines_the_forked_member_until_it_is_rebuilt() {
-    let (mut shops, disk) = (Shops::<true>::default(), Disk::new(4));
+    let mut shops = Shops::<true>::default();
+    let disk = Disk::new(4);
     let (groups, fourth) = shops.fork(&disk).await;
     assert!(fourth.halted().unwrap().contains("quarantined"));
     assert!(matches!(fourth.status().await.replica.quarantine, Some(Quarantine::Diverged { .. })));

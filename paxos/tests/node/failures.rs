@@ -215,7 +215,8 @@ async fn a_halted_group_returns_its_reason_to_every_request() {
 async fn a_machine_that_blocks_delays_its_group_only() {
     let config = Config { storage_thread: true, ..config() };
     let node = Node::spawn(config, Disk::new(1), Network::default().transport()).await.unwrap();
-    let (mut slow, mut fast) = (Vec::new(), Vec::new());
+    let mut slow = Vec::new();
+    let mut fast = Vec::new();
     // Both slow groups have the same worker, and share it with others.
     for id in 0..12 {
         let (machine, gate) = List::gated();

@@ -197,8 +197,8 @@ async fn a_strict_node_joins_only_the_cluster_that_its_discovery_finds() {
         cluster.nodes.insert(4, node);
         sleep(SETTLE).await;
 
-        let (group, add) =
-            (cluster.group(1), Change::AddLearner { node: NodeId(4), address: "node-4".into() });
+        let group = cluster.group(1);
+        let add = Change::AddLearner { node: NodeId(4), address: "node-4".into() };
         let version = group.membership().borrow().version;
         assert_eq!(group.change_membership(version, vec![add], false).await.unwrap().removed, []);
         sleep(Duration::from_secs(2)).await;

@@ -144,8 +144,8 @@ mod leases {
     #[tokio::test(start_paused = true)]
     async fn direct_reads_end_with_the_lease_however_often_the_group_is_queried() {
         let cluster = leased_cluster().await;
-        let (group, follower) =
-            (cluster.group(cluster.leader().await), cluster.group(cluster.follower().await));
+        let group = cluster.group(cluster.leader().await);
+        let follower = cluster.group(cluster.follower().await);
         group.propose(text("a")).await.unwrap();
         follower.query(Read::Lease, text("")).await.unwrap();
         assert_eq!(follower.try_query(Read::Lease, &text("")), None);

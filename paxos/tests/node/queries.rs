@@ -46,7 +46,8 @@ impl Database {
             b"panic" => panic!("asked to panic"),
             b"scan" => {
                 self.0.running_scans.send_modify(|scans| *scans += 1);
-                let (may_finish, limit) = (self.0.may_finish.lock().unwrap(), Duration::from_secs(30));
+                let may_finish = self.0.may_finish.lock().unwrap();
+                let limit = Duration::from_secs(30);
                 drop(self.0.finish.wait_timeout_while(may_finish, limit, |may| !*may).unwrap());
                 self.0.running_scans.send_modify(|scans| *scans -= 1);
             }
@@ -231,7 +232,8 @@ async fn a_query_that_fails_or_panics_fails_only_that_read() {
 #[tokio::test]
 async fn a_router_uses_a_reader_for_reads_of_one_machine_and_one_state_for_the_others() {
     let database = Database::default();
-    let (on_disk, in_memory) = (MachineId(1), MachineId(2));
+    let on_disk = MachineId(1);
+    let in_memory = MachineId(2);
     let router = Router::new()
         .machine(on_disk, Sessions::new(database.parallel()))
         .machine(in_memory, List::default());
@@ -261,7 +263,8 @@ async fn a_restore_waits_for_open_views_and_reads_resume_after_it() {
     cluster.group(1).propose(text("a")).await.unwrap();
     let lagging = cluster.follower().await;
     cluster.nodes.remove(&lagging).unwrap().shutdown().await.unwrap();
-    let (database, node) = (Database::default(), cluster.spawn_node(lagging).await.unwrap());
+    let database = Database::default();
+    let node = cluster.spawn_node(lagging).await.unwrap();
     cluster.network.cut_off(lagging);
     let group = node.add_group(GROUP, members(1..=3), database.parallel()).await.unwrap();
     let scan = group.query(STALE, text("scan"));
@@ -312,7 +315,8 @@ async fn after_a_barrier_the_local_database_holds_every_acknowledged_write() {
     let mut cluster = Cluster::start().await;
     let follower = cluster.follower().await;
     cluster.crash(follower).await;
-    let (database, node) = (Database::default(), cluster.spawn_node(follower).await.unwrap());
+    let database = Database::default();
+    let node = cluster.spawn_node(follower).await.unwrap();
     cluster.network.cut_off(follower);
     let group = node.add_group(GROUP, members(1..=3), database.parallel()).await.unwrap();
     let leader = cluster.group(cluster.leader().await);
@@ -329,7 +333,8 @@ async fn after_a_barrier_the_local_database_holds_every_acknowledged_write() {
 #[tokio::test(start_paused = true)]
 async fn a_closure_sees_acknowledged_writes_or_the_local_state_as_requested() {
     let cluster = Cluster::start().await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let commands = |read| cluster.group(follower).inspect(read, |list: &List| list.commands.clone());
     cluster.group(follower).propose(text("a")).await.unwrap();
     cluster.network.cut_off(follower);

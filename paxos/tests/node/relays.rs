@@ -9,7 +9,8 @@ use crate::cluster::{Cluster, config, text};
 
 /// Cuts the link from the leader to a follower, and returns the leader, that follower and the third node.
 async fn cut_leader_from_follower(cluster: &Cluster, both_ways: bool) -> [u64; 3] {
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     // Long enough for the group to quiesce, before and after the cut.
     sleep(Duration::from_secs(3)).await;
     cluster.network.cut_link(leader, follower);

@@ -60,7 +60,9 @@ fn machines() -> Router {
 async fn commands_for_unknown_machines_and_rejected_ones_never_wedge_the_group() {
     let network = Network::new();
     let members = Membership::new([1, 2, 3].map(|id| Member::voter(NodeId(id), "")));
-    let (mut nodes, mut groups, mut routes) = (Vec::new(), Vec::<Group>::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut groups = Vec::<Group>::new();
+    let mut routes = Vec::new();
     for id in [1, 2, 3].map(NodeId) {
         let cluster = ClusterId::from_name("router");
         let storage = Memory::volatile(Owner { cluster, node: id });

@@ -59,7 +59,8 @@ async fn shutdown_completes_all_requests_and_closes_the_store() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_shutdown_still_closes_the_transport() {
-    let (network, config) = (Network::default(), Config { max_hand_over: Duration::ZERO, ..config() });
+    let network = Network::default();
+    let config = Config { max_hand_over: Duration::ZERO, ..config() };
     let node = Node::spawn(config, Disk::new(1), network.transport()).await.unwrap();
     node.add_group(GROUP, members([1]), List::default()).await.unwrap();
     tokio::select! {

@@ -173,7 +173,8 @@ async fn a_command_has_one_effect_and_one_reply_under_any_failure() {
 #[tokio::test(start_paused = true)]
 async fn a_call_ends_at_its_deadline_however_long_a_node_asks_it_to_wait() {
     let node = |_, _| async { vec![Err(ProposeError::Overloaded { retry_after: Duration::MAX })] };
-    let (options, start) = (ClientOptions::default(), tokio::time::Instant::now());
+    let options = ClientOptions::default();
+    let start = tokio::time::Instant::now();
     assert!(SessionClient::new([node], options).call("a").await.unwrap_err().is_definite());
     assert_eq!(start.elapsed(), options.deadline);
 }

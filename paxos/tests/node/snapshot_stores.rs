@@ -71,7 +71,8 @@ impl<S: SnapshotStore> SnapshotStore for Wrong<S> {
     }
 
     fn open(&self, group: GroupId, upto: Slot) -> Result<Box<dyn Read + Send>> {
-        let (opened, mut bytes) = (self.1.open(group, upto), Vec::new());
+        let opened = self.1.open(group, upto);
+        let mut bytes = Vec::new();
         if self.0 != "ends early at damage" {
             return opened;
         }
@@ -93,7 +94,8 @@ impl<S: SnapshotStore> SnapshotStore for Wrong<S> {
 
     fn store_chunk(&self, group: GroupId, upto: Slot, offset: u64, chunk: Chunk) -> Result<Received> {
         let end = offset + chunk.data.len() as u64;
-        let (is_last, whole) = (end >= chunk.total, Received::Whole(Box::default()));
+        let is_last = end >= chunk.total;
+        let whole = Received::Whole(Box::default());
         match self.0 {
             "defers the last chunk" if is_last => return Ok(whole),
             "keeps its first transfer" if upto > Slot(9) => return Ok(Received::UpTo(0)),

@@ -41,8 +41,8 @@ fn the_default_workload_passes() {
 #[ignore = "slow"]
 fn the_same_seed_gives_the_same_run() {
     for seed in search::seeds(1..11) {
-        let (first, second) =
-            (run(seed, &Options::default(), &Checking), run(seed, &Options::default(), &Checking));
+        let first = run(seed, &Options::default(), &Checking);
+        let second = run(seed, &Options::default(), &Checking);
         assert_eq!(first, second);
     }
     let hash = |seed| run(seed, &Options::default(), &Checking).hash;

@@ -136,7 +136,8 @@ pub(super) enum Response {
 impl Response {
     /// The responses to a request, each with at most `max_bytes` of replies. A single outcome is always a `Done`.
     pub(super) fn all(id: u64, outcomes: Vec<Result<Bytes, Failure>>, max_bytes: usize) -> Vec<Self> {
-        let (is_batch, mut responses) = (outcomes.len() > 1, Vec::new());
+        let is_batch = outcomes.len() > 1;
+        let mut responses = Vec::new();
         for outcome in outcomes {
             match (outcome, responses.last_mut()) {
                 (Ok(reply), Some(Self::Replies { replies, .. }))
@@ -173,7 +174,8 @@ impl Packed {
 
     /// `None` if it is malformed, empty, or has more than `max` elements.
     pub(super) fn unpack(self, max: usize) -> Option<Vec<Bytes>> {
-        let (mut rest, mut elements) = (Bytes::from(self.0.into_vec()), Vec::new());
+        let mut rest = Bytes::from(self.0.into_vec());
+        let mut elements = Vec::new();
         while elements.len() < max {
             let length = rest.try_get_u32_le().ok()? as usize;
             elements.push((length <= rest.len()).then(|| rest.split_to(length))?);

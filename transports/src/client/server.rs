@@ -389,7 +389,8 @@ impl Service {
         mut writer: Writer,
         mut outbox: mpsc::UnboundedReceiver<Responses>,
     ) -> io::Result<Infallible> {
-        let (mut leader, mut membership) = (self.group.leader(), self.group.membership());
+        let mut leader = self.group.leader();
+        let mut membership = self.group.membership();
         let mut heartbeat = interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -120,7 +120,8 @@ impl Served {
         let is_within_limits =
             query.len() <= self.max_query_bytes && self.tasks.len().max(self.running.len()) < MAX_SERVED;
         let endpoint = self.endpoint.clone().filter(|_| is_within_limits)?;
-        let (unread, max) = (self.unread.clone(), self.max_response_bytes);
+        let unread = self.unread.clone();
+        let max = self.max_response_bytes;
         let task = self.tasks.spawn(async move {
             if let Some((outcome, slot)) = answer(&*endpoint, query, after, unread).await {
                 let result = match outcome {

@@ -134,7 +134,8 @@ mod tests {
         let [one, two, three] = [frame(1), frame(2), frame(3)];
         let stream = [&one, KEEPALIVE, &two, KEEPALIVE, KEEPALIVE, &three].concat();
         for piece in 1..stream.len() {
-            let (mut buffer, mut tokens) = (BytesMut::new(), Vec::new());
+            let mut buffer = BytesMut::new();
+            let mut tokens = Vec::new();
             for bytes in stream.chunks(piece) {
                 buffer.extend_from_slice(bytes);
                 while let Some(frames) = take(&mut buffer).unwrap() {

@@ -248,7 +248,8 @@ async fn read_hello(stream: &mut Stream, me: Identity) -> Result<Option<(Caller,
     let mut hello = [0; 36];
     stream.read_exact(&mut hello).await?;
     let mut hello = &hello[..];
-    let (lowest, highest) = (hello.get_u8(), hello.get_u8());
+    let lowest = hello.get_u8();
+    let highest = hello.get_u8();
     let lane = hello.get_u8();
     let has_run_id = hello.get_u8() == HAS_RUN_ID;
     let cluster = ClusterId(hello.get_u64_le());

@@ -90,7 +90,8 @@ async fn dial(
 ) -> Result<([Stream; 2], Option<RunId>), String> {
     let limit = shared.config.handshake_timeout;
     let lane = async |lane| -> Result<(Stream, Option<RunId>), String> {
-        let (me, node) = (shared.identities.me(inbox.identity), peer.node);
+        let me = shared.identities.me(inbox.identity);
+        let node = peer.node;
         let call = |mut stream: Stream| async move {
             let run = handshake::call(&mut stream, me, node, lane).await?;
             Ok((stream, run))

@@ -209,7 +209,8 @@ impl Writer {
             return Ok(Written::Nothing);
         }
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
-        let (mut used, mut remaining) = (0, MAX_WRITE_BYTES);
+        let mut used = 0;
+        let mut remaining = MAX_WRITE_BYTES;
         for (slice, part) in slices.iter_mut().zip(&self.parts) {
             let part = &part[..part.len().min(remaining)];
             remaining -= part.len();
@@ -259,7 +260,8 @@ mod tests {
         let large = piece(3, MAX_COPIED_BYTES + 1);
         let mut pushed = vec![piece(1, 60), piece(2, 300), large.clone(), piece(4, 60)];
         pushed.extend((0..100).map(|byte| piece(byte, 1_000)));
-        let (mut waiting, mut parts) = (Waiting::default(), VecDeque::new());
+        let mut waiting = Waiting::default();
+        let mut parts = VecDeque::new();
         for _ in 0..3 {
             for piece in &pushed {
                 waiting.push(piece);

@@ -302,7 +302,8 @@ impl Loaded {
         let own = match &files.certificate {
             None => None,
             Some((path, key_path)) => {
-                let (chain, key) = (certificates(path, next())?, key(key_path, next())?);
+                let chain = certificates(path, next())?;
+                let key = key(key_path, next())?;
                 Some(certified_key(chain, key, &provider).map_err(|why| {
                     TlsError(format!("{} and {} are unusable: {why}", path.display(), key_path.display()))
                 })?)

@@ -50,7 +50,8 @@ impl Defect {
         let name =
             files.map_or("the other side's certificate".into(), |(path, _)| path.display().to_string());
         let (path, key) = files.unwrap_or((Path::new("old.crt"), Path::new("old.key")));
-        let (path, key) = (quoted(path), quoted(key));
+        let path = quoted(path);
+        let key = quoted(key);
         let (request, input) = if certificate.is_issued_by(certificate) {
             (String::new(), format!("-in {path} -signkey {key}"))
         } else {

@@ -224,7 +224,8 @@ mod tests {
 
     #[test]
     fn a_certificate_in_the_ca_file_is_accepted_only_for_its_names_dates_and_purposes() {
-        let (listed, lookalike) = (self_signed(&params(&[])), self_signed(&params(&[])));
+        let listed = self_signed(&params(&[]));
+        let lookalike = self_signed(&params(&[]));
         let server_only = self_signed(&params(&[ExtendedKeyUsagePurpose::ServerAuth]));
         let client_only = self_signed(&params(&[ExtendedKeyUsagePurpose::ClientAuth]));
         let mut constrained = params(&[]);

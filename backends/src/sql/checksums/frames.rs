@@ -47,7 +47,8 @@ impl Frames {
     }
 
     fn read_commits(&mut self) -> io::Result<()> {
-        let (mut chain, mut uncommitted) = (self.chain, Vec::new());
+        let mut chain = self.chain;
+        let mut uncommitted = Vec::new();
         let mut frame = vec![0; FRAME_HEADER_BYTES + self.page_bytes];
         let mut offset = self.end();
         while self.salt != 0 && fill(&self.file, &mut frame, offset)? && long(&frame, 8) == self.salt {

@@ -24,12 +24,14 @@ pub(in crate::sql) fn define_function(
     arguments: u8,
     function: ServiceFunction,
 ) -> io::Result<()> {
-    let (db, c_name) = (connection.as_raw_handle().as_ptr(), CString::new(name)?);
+    let db = connection.as_raw_handle().as_ptr();
+    let c_name = CString::new(name)?;
     let flags = sys::SQLITE_UTF8 | sys::SQLITE_DETERMINISTIC | sys::SQLITE_INNOCUOUS;
     let data = Box::into_raw(Box::new(function)).cast();
     // SAFETY: `db` is open and locked, and SQLite copies the name and owns `data`, even after an error.
     let code = unsafe {
-        let (name, release) = (c_name.as_ptr(), release::<ServiceFunction>);
+        let name = c_name.as_ptr();
+        let release = release::<ServiceFunction>;
         sys::sqlite3_create_function_v2(
             db,
             name,
@@ -50,11 +52,13 @@ pub(in crate::sql) fn define_collation(
     name: &str,
     collation: Collation,
 ) -> io::Result<()> {
-    let (db, c_name) = (connection.as_raw_handle().as_ptr(), CString::new(name)?);
+    let db = connection.as_raw_handle().as_ptr();
+    let c_name = CString::new(name)?;
     let data = Box::into_raw(Box::new(collation)).cast();
     // SAFETY: `db` is open and locked, and SQLite copies the name. It owns `data` unless there is an error.
     unsafe {
-        let (utf8, destroy) = (sys::SQLITE_UTF8, release::<Collation>);
+        let utf8 = sys::SQLITE_UTF8;
+        let destroy = release::<Collation>;
         let code =
             sys::sqlite3_create_collation_v2(db, c_name.as_ptr(), utf8, data, Some(compare), Some(destroy));
         check(code).map_err(|error| {

@@ -12,7 +12,8 @@ impl Fixture {
         let mut fixture = Self::new(64 << 20);
         let (mut wal, _) = fixture.open().await.expect("a new store");
         fixture.write(&mut wal, vec![accept(IDLE, 1, 100)]).await;
-        let (slots, groups) = (400 / u64::from(groups), (10..10 + groups).map(GroupId));
+        let slots = 400 / u64::from(groups);
+        let groups = (10..10 + groups).map(GroupId);
         for slot in 1..=slots {
             let ops = groups.clone().map(|group| accept(group, slot, ENTRY_BYTES)).collect();
             fixture.write(&mut wal, ops).await;
@@ -113,7 +114,8 @@ async fn a_disk_that_fails_while_the_log_shrinks_loses_nothing() {
 fn copy(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).expect("a directory") {
         let entry = entry.expect("an entry");
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_dir() {
             fs::create_dir(&to).expect("a new directory");
             copy(&from, &to);

@@ -329,7 +329,8 @@ fn a_commit_that_sqlite_ignores_after_a_crash_is_ignored() {
     let mut replica = filled();
     let mut reader = block_on(SqliteConnection::connect(replica.path("db").to_str().unwrap())).unwrap();
     block_on(rows(&mut reader, NEEDLE.into())).unwrap();
-    let (index, before) = (replica.path("db-shm"), fs::read(replica.path("db-shm")).unwrap());
+    let index = replica.path("db-shm");
+    let before = fs::read(replica.path("db-shm")).unwrap();
     replica.call([insert(1)]).unwrap();
     let index = fs::File::options().write(true).open(index).unwrap();
     let mut replica = replica.reopen(|_| index.write_all_at(&before, 0).unwrap());
@@ -369,7 +370,8 @@ fn no_sequence_of_writes_restarts_and_other_programs_is_taken_for_damage() {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut replica = filled();
         for _ in 0..60 {
-            let (key, bytes) = (random.u8(1..9), random.u32(..30_000));
+            let key = random.u8(1..9);
+            let bytes = random.u32(..30_000);
             let write = run(&format!("REPLACE INTO t VALUES ({key}, printf('%{bytes}s', {bytes}))"));
             let mode = random.choice(["PASSIVE", "RESTART", "TRUNCATE"]).unwrap();
             match random.u8(..12) {

@@ -91,7 +91,8 @@ impl<M: Counter> Cluster<M> {
     }
 
     async fn spawn(&self, id: u64) -> Node {
-        let (directory, node) = (self.path(id, "log"), NodeId(id));
+        let directory = self.path(id, "log");
+        let node = NodeId(id);
         let log =
             Wal::open(directory.join("wal"), Owner { cluster: ClusterId::from_name("test"), node }).unwrap();
         let snapshots = FileSnapshots::open(directory.join("snapshots")).unwrap();

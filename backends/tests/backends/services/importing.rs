@@ -211,7 +211,8 @@ fn a_vacuum_shrinks_the_file_and_keeps_rowids_digest_and_slot() {
     replica.call([run(fill), run("DELETE FROM t WHERE k = 1")]).unwrap();
     let mut replica = replica.reopen(|_| ());
     replica.call([run("INSERT INTO docs VALUES ('word')")]).unwrap();
-    let (digest, size) = (replica.digest(), |replica: &Replica| replica.path("db").metadata().unwrap().len());
+    let digest = replica.digest();
+    let size = |replica: &Replica| replica.path("db").metadata().unwrap().len();
     assert!(size(&replica) > 3_000_000);
     block_on(replica.database.vacuum()).unwrap();
     assert!(size(&replica) < 100_000);

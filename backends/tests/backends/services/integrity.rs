@@ -22,14 +22,16 @@ fn root_page(path: &Path, name: &str) -> usize {
 }
 
 fn zero_page(path: &Path, name: &str) {
-    let (offset, mut bytes) = (root_page(path, name), fs::read(path).unwrap());
+    let offset = root_page(path, name);
+    let mut bytes = fs::read(path).unwrap();
     bytes[offset..][..PAGE_BYTES].fill(0);
     fs::write(path, bytes).unwrap();
 }
 
 /// Changes a key in the index but not in the table, as a lost write would.
 fn garble_index(path: &Path) {
-    let (offset, mut bytes) = (root_page(path, "sqlite_autoindex_t_1"), fs::read(path).unwrap());
+    let offset = root_page(path, "sqlite_autoindex_t_1");
+    let mut bytes = fs::read(path).unwrap();
     let at = bytes[offset..].windows(6).position(|window| window == b"needle").unwrap();
     bytes[offset + at] = b'N';
     fs::write(path, bytes).unwrap();

@@ -105,7 +105,8 @@ impl StateMachine for Counters {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        let (mut changed, mut digest) = (BTreeMap::new(), self.get(DIGEST));
+        let mut changed = BTreeMap::new();
+        let mut digest = self.get(DIGEST);
         for command in chosen.commands {
             replies.push(Dispatcher::<Self>::new().apply(command, |counter| {
                 let value = changed.entry(vec![counter]).or_insert_with(|| self.get(&[counter]));
@@ -127,7 +128,8 @@ impl StateMachine for Counters {
     /// All 256 counters, then the digest.
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         let mut values = self.with(|db| {
-            let (mut values, mut entries) = (vec![0; 256 * 8], db.new_iter().unwrap());
+            let mut values = vec![0; 256 * 8];
+            let mut entries = db.new_iter().unwrap();
             while let Some((key, value)) = entries.next() {
                 if let [counter] = key[..] {
                     values[usize::from(counter) * 8..][..8].copy_from_slice(&value);

@@ -77,7 +77,8 @@ async fn propose_migration(nodes: &str, script: &str) -> Result<Bytes, SessionEr
 #[ignore = "slow"]
 fn a_second_bootstrap_on_a_new_disk_is_reported_and_does_not_touch_the_first() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
-    let (second, first) = (cluster.addresses[&1].clone(), cluster.addresses[&2].clone());
+    let second = cluster.addresses[&1].clone();
+    let first = cluster.addresses[&2].clone();
     assert_eq!(orders(&["order", &first, "nails", "2"]).as_deref(), Ok("3"));
     cluster.wait_for_equal_digests();
     cluster.processes.kill_all();
@@ -119,7 +120,8 @@ fn an_existing_file_is_replicated_backed_up_and_restored() {
     assert_eq!(orders(&["restock", &nodes, "nails", "10"]).as_deref(), Ok("13"));
 
     // Bootstrapping again, or replacing a node's database with a backup, would fork the service's history.
-    let (directory, address) = (cluster.path(1), cluster.addresses[&1].clone());
+    let directory = cluster.path(1);
+    let address = cluster.addresses[&1].clone();
     let start = |mode| orders(&[mode, "1", &address, directory.to_str().unwrap()]).unwrap_err();
     assert!(start("bootstrap").contains("already"));
     fs::copy(&backup, directory.join("orders.db")).unwrap();
@@ -196,7 +198,8 @@ impl<M: paxos::StateMachine> paxos::StateMachine for WithoutStandby<M> {
 #[ignore = "needs tools"]
 async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
     let cluster = released("shop");
-    let (data, owner) = (cluster.path(1), Owner { cluster: ClusterId::from_name("orders"), node: NodeId(1) });
+    let data = cluster.path(1);
+    let owner = Owner { cluster: ClusterId::from_name("orders"), node: NodeId(1) };
     let (sessions, _) = sql::open::<Released>(data.join("orders.db"), sql::Options::default()).unwrap();
     let builder =
         Node::builder(Wal::open(data.join("log"), owner).unwrap(), Network::new().transport(NodeId(1)));
@@ -319,7 +322,8 @@ async fn client(nodes: String, item: &str, load: Arc<Load>) -> Vec<Operation<i64
     let now = || load.began.elapsed().as_nanos() as u64;
     let mut history = Vec::new();
     while !load.stop.load(Ordering::Relaxed) {
-        let (change, invoked) = ([-3, 0, 0, 2_i64][fastrand::usize(..4)], now());
+        let change = [-3, 0, 0, 2_i64][fastrand::usize(..4)];
+        let invoked = now();
         let output = if change == 0 {
             client.query(Read::Linearizable, &item.into()).await.map(Some).map_err(|_| true)
         } else {

@@ -78,7 +78,8 @@ impl Cluster {
         let mut command =
             (self.program)(&[&[mode, &id.to_string(), address, path.to_str().unwrap()], more].concat());
         let child = self.processes.start(id, command.stdin(Stdio::piped()).stdout(Stdio::piped()));
-        let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), mpsc::channel());
+        let output = BufReader::new(child.stdout.take().unwrap());
+        let (sender, lines) = mpsc::channel();
         // A node that runs inside the test binary starts with the test harness's banner.
         let is_answer = |line: &String| !["", "running 1 test"].contains(&line.as_str());
         let mut answers = output.lines().map_while(Result::ok).filter(is_answer);

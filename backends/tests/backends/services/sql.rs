@@ -328,7 +328,8 @@ fn a_command_that_rolls_back_the_transaction_repeats_only_the_slots_since_the_pr
 
 #[test]
 pub(super) fn a_command_can_handle_a_constraint_violation_and_continue() {
-    let (mut replica, mut reference) = (Replica::new(TABLE), Replica::new(TABLE));
+    let mut replica = Replica::new(TABLE);
+    let mut reference = Replica::new(TABLE);
     replica.call([insert(1), Step::Try("INSERT INTO t VALUES (5, 0), (1, 0)".into()), insert(2)]).unwrap();
     reference.call([insert(1), insert(2)]).unwrap();
     assert_eq!((replica.ask("SELECT k FROM t"), replica.digest()), ("1 2".into(), reference.digest()));
@@ -367,7 +368,8 @@ fn a_failed_command_ends_only_after_sqlx_has_reset_its_statement() {
     }
 
     for step in [Step::Run, Step::First] {
-        let (mut replica, (done, is_done)) = (Replica::new(TABLE), mpsc::channel());
+        let mut replica = Replica::new(TABLE);
+        let (done, is_done) = mpsc::channel();
         let _subscriber =
             tracing::subscriber::set_default(tracing_subscriber::registry().with(SlowWorker(done)));
         let _span = tracing::error_span!("command").entered();
@@ -431,7 +433,8 @@ pub(super) fn virtual_tables_work_and_their_digest_does_not_depend_on_batching()
         command([Step::Run(fill), Step::Run(format!("INSERT INTO boxes VALUES ({n}, 0, {n})"))])
     };
     let commands: Vec<_> = (0..20).map(step).collect();
-    let (mut together, mut apart) = (Replica::new(schema), Replica::new(schema));
+    let mut together = Replica::new(schema);
+    let mut apart = Replica::new(schema);
     assert_eq!(together.batch(&commands), vec![Ok(String::new()); 20]);
     // Reopen the database, so that a fresh connection must load the virtual table modules inside a command.
     let path = apart.path("db");
@@ -543,7 +546,8 @@ pub(super) fn a_bad_snapshot_leaves_the_database_alone_and_a_good_one_replaces_i
 #[test]
 #[ignore = "needs tools"]
 fn the_temporary_directory_may_be_a_mount_point() {
-    let (mut source, mut target) = (Replica::new(TABLE), Replica::new(TABLE));
+    let mut source = Replica::new(TABLE);
+    let mut target = Replica::new(TABLE);
     fs::remove_dir_all(target.path("db-tmp")).unwrap();
     let directory = tempfile::Builder::new().prefix("db-tmp").rand_bytes(0).tempdir_in(&target.directory);
     let Some(_disk) = SmallDisk::mount_at(directory.unwrap(), 8) else { return };
@@ -578,7 +582,8 @@ async fn a_long_query_is_interrupted_before_the_wal_outgrows_its_limit() {
     let mut options = Options::default();
     (options.max_wal_bytes, options.query_timeout) = (1 << 20, Duration::from_hours(1));
     let mut replica = Replica::with_options(TABLE, options);
-    let (database, (started, has_started)) = (replica.database.clone(), mpsc::channel());
+    let database = replica.database.clone();
+    let (started, has_started) = mpsc::channel();
     let scan = tokio::spawn(async move {
         let scan = database.read(async move |connection| {
             started.send(()).unwrap();

@@ -103,7 +103,8 @@ fn both_interfaces_give_the_same_replies_and_digests() {
     ];
     let steps =
         statements.iter().flat_map(|sql| [Step::Run, Step::Try, Step::First].map(|step| step((*sql).into())));
-    let (mut with_sqlx, mut with_rusqlite) = (Replica::new(TABLE), Replica::new(TABLE));
+    let mut with_sqlx = Replica::new(TABLE);
+    let mut with_rusqlite = Replica::new(TABLE);
     // `query_row` takes only one statement.
     for step in steps.filter(|step| !matches!(step, Step::First(sql) if sql.contains(';'))) {
         let rows = run("SELECT k || v || changes() FROM t");

@@ -28,7 +28,8 @@ pub fn check(store: &dyn BlobStore) {
 pub fn check_durable(scratch: &Path, mut open: impl FnMut(&Path) -> io::Result<Arc<dyn BlobStore>>) {
     check(&*open(&scratch.join("basics")).expect("a new store opens"));
 
-    let (original, killed) = (scratch.join("original"), scratch.join("killed"));
+    let original = scratch.join("original");
+    let killed = scratch.join("killed");
     let store = open(&original).expect("a new store opens");
     assert!(open(&original).is_err(), "a store that is open cannot be opened again");
     let [kept, deleted, unsynced] = [1, 2, 3].map(|number| BlobId::new(0, number));
@@ -190,7 +191,8 @@ pub fn check_power_failures(test: &str, open: impl Fn(&Path) -> io::Result<Arc<d
         }
 
         fn write(&self, directory: &Path, done: &mut dyn FnMut(&str)) -> Result<(), String> {
-            let (store, mut held) = (self.0(directory).expect("a new store opens"), [None; 3]);
+            let store = self.0(directory).expect("a new store opens");
+            let mut held = [None; 3];
             for (_, wanted) in STEPS {
                 for number in (0..3).filter(|number| held[*number] != wanted[*number]) {
                     let id = [BlobId::new(0, number as u64)];

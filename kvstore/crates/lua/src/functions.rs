@@ -127,7 +127,8 @@ impl FunctionLibrary {
         if registered.is_empty() {
             return Err(NoScript("ERR No functions registered".into()));
         }
-        let (budget, Limits { steps, bytes }) = (&instance.interpreter.heap.budget, Self::LOAD_LIMITS);
+        let budget = &instance.interpreter.heap.budget;
+        let Limits { steps, bytes } = Self::LOAD_LIMITS;
         Ok(Self {
             name,
             source: source.into(),
@@ -198,12 +199,14 @@ impl FunctionLibrary {
                 return (Ok(()), invocation.limits.steps);
             }
         };
-        let (name, callback) = (self.functions[index].name(), instance.callbacks[index]);
+        let name = self.functions[index].name();
+        let callback = instance.callbacks[index];
         let outcome = instance.interpreter.run_named(name, invocation, host, reply, |m, inputs| {
             m.heap.budget.steps(self.reset_steps)?;
             call_value(m, callback, &inputs)
         });
-        let (steps_left, mut idle) = (instance.interpreter.steps_left(), self.idle());
+        let steps_left = instance.interpreter.steps_left();
+        let mut idle = self.idle();
         if idle.len() < MAX_IDLE_INTERPRETERS {
             idle.push(instance);
         }

@@ -75,7 +75,11 @@ pub(super) fn trim(text: &[u8]) -> &[u8] {
 
 /// Parses hexadecimal digits with an optional point and an optional binary `p` exponent.
 fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
-    let (mut value, mut power, mut has_point, mut any, mut len) = (0.0, 0_i32, false, false, 0);
+    let mut value = 0.0;
+    let mut power = 0_i32;
+    let mut has_point = false;
+    let mut any = false;
+    let mut len = 0;
     for byte in text {
         if let Some(digit) = char::from(*byte).to_digit(16) {
             value = value * 16.0 + f64::from(digit);

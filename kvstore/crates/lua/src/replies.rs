@@ -65,7 +65,8 @@ impl<'r> Reader<'r> {
             return m.heap.new_string(text);
         }
         // A verbatim string is a three-byte format, a colon and the text.
-        let (format, text) = (text.get(..3).unwrap_or_default(), text.get(4..).unwrap_or_default());
+        let format = text.get(..3).unwrap_or_default();
+        let text = text.get(4..).unwrap_or_default();
         let string = m.heap.new_string(text)?;
         if m.options.version == Version::Two {
             return Ok(string);
@@ -170,8 +171,8 @@ fn write_table(m: &mut Machine<'_>, out: &mut BytesMut, table: TableId, depth: u
                 return write_members(m, out, members, kind == Known::Map, depth);
             }
             (Known::Verbatim, Value::Table(parts)) => {
-                let (text, format) =
-                    (m.heap.get_known(parts, Known::String), m.heap.get_known(parts, Known::Format));
+                let text = m.heap.get_known(parts, Known::String);
+                let format = m.heap.get_known(parts, Known::Format);
                 if let (Value::String(text), Value::String(format)) = (text, format) {
                     return write_verbatim(m, out, text, format);
                 }

@@ -118,7 +118,8 @@ impl Strings {
 
     /// Adds `times` copies of `text` as one string, without a temporary copy of the result.
     pub(super) fn add_repeated(&mut self, text: Text, times: usize) -> Text {
-        let (start, len) = (self.bytes.len(), text.len() * times);
+        let start = self.bytes.len();
+        let len = text.len() * times;
         self.reserve(len);
         self.bytes.extend_from_within(text.start as usize..text.start as usize + text.len().min(len));
         while self.bytes.len() < start + len {
@@ -220,7 +221,8 @@ pub(super) struct LiveTexts {
 impl LiveTexts {
     #[inline]
     pub(super) fn add(&mut self, text: Text) {
-        let (start, end) = (text.start.max(self.pinned), text.start + text.len);
+        let start = text.start.max(self.pinned);
+        let end = text.start + text.len;
         match self.ranges.last_mut() {
             _ if start >= end => {}
             Some(last) if (last.0..=last.1).contains(&start) => last.1 = last.1.max(end),

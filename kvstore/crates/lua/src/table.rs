@@ -215,7 +215,8 @@ impl Table {
             return self.list.len();
         }
         // Invariant: key `above` is nil, and key `below` is non-nil unless `below` is 0.
-        let (mut below, mut above) = (0, self.list.len());
+        let mut below = 0;
+        let mut above = self.list.len();
         while above - below > 1 {
             let middle = usize::midpoint(below, above);
             if self.list[middle - 1].is_nil() {

@@ -108,8 +108,11 @@ impl RedbLog {
 
     /// Verifies every record.
     fn scan(&self) -> Result<(BTreeMap<GroupId, RecoveredGroup>, Vec<Finding>), Error> {
-        let (records, transaction) = (Records::new(self.identity), self.database.begin_read()?);
-        let (mut groups, mut findings, slots) = (BTreeMap::new(), Vec::new(), transaction.open_table(SLOTS)?);
+        let records = Records::new(self.identity);
+        let transaction = self.database.begin_read()?;
+        let mut groups = BTreeMap::new();
+        let mut findings = Vec::new();
+        let slots = transaction.open_table(SLOTS)?;
         for row in transaction.open_table(GROUPS)?.iter()? {
             let (key, record) = row?;
             let group = GroupId(key.value());
@@ -139,8 +142,10 @@ impl RedbLog {
         slots: Range<Slot>,
         max_bytes: usize,
     ) -> Result<Vec<(Slot, Accepted)>, Error> {
-        let (records, table) = (Records::new(self.identity), self.database.begin_read()?.open_table(SLOTS)?);
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let records = Records::new(self.identity);
+        let table = self.database.begin_read()?.open_table(SLOTS)?;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for row in table.range((group.0, slots.start.0)..(group.0, slots.end.max(slots.start).0))? {
             let (key, record) = row?;
             let slot = Slot(key.value().1);
@@ -170,9 +175,11 @@ fn create(path: &Path, Owner { cluster, node }: Owner) -> Result<(), Error> {
 }
 
 fn apply(transaction: &WriteTransaction, records: Records, ops: Vec<WriteOp>) -> Result<(), Error> {
-    let (mut groups, mut slots) = (transaction.open_table(GROUPS)?, transaction.open_table(SLOTS)?);
+    let mut groups = transaction.open_table(GROUPS)?;
+    let mut slots = transaction.open_table(SLOTS)?;
     for op in ops {
-        let (group, mut record) = (op.group(), Vec::new());
+        let group = op.group();
+        let mut record = Vec::new();
         let before = groups.get(group.0)?.map(|it| decode_group(records, group, it.value())).transpose()?;
         let mut after = before.unwrap_or_default();
         match op {
@@ -225,7 +232,8 @@ impl Storage for RedbLog {
             return self.check_recovered().and(Err(misuse("recover must be called only once").0));
         }
         let (groups, findings) = self.scan().map_err(|error| error.0)?;
-        let (identity, incarnation) = (self.identity, next_incarnation(self.incarnation));
+        let identity = self.identity;
+        let incarnation = next_incarnation(self.incarnation);
         self.commit(Durability::Immediate, |transaction| {
             let stored = (identity.cluster.0, identity.node.0, identity.storage.0, incarnation.0);
             Ok(transaction.open_table(STORE)?.insert((), stored).map(drop)?)

@@ -88,7 +88,8 @@ impl Hello {
     }
 
     async fn read(from: &mut UnixStream) -> io::Result<Self> {
-        let (cluster, node) = (ClusterId(from.read_u64().await?), NodeId(from.read_u64().await?));
+        let cluster = ClusterId(from.read_u64().await?);
+        let node = NodeId(from.read_u64().await?);
         let mut text = vec![0; from.read_u16().await?.into()];
         from.read_exact(&mut text).await?;
         Ok(Self { cluster, node, introduction: String::from_utf8(text).map_err(io::Error::other)? })
@@ -149,7 +150,8 @@ impl Running {
                 sleep(RECONNECT_DELAY).await;
                 continue;
             };
-            let (hello, inbox) = (Arc::clone(&hello), self.inbox.clone());
+            let hello = Arc::clone(&hello);
+            let inbox = self.inbox.clone();
             self.spawn(&closed, async move {
                 let _permit = permit;
                 hello.write(&mut stream).await?;
@@ -229,7 +231,8 @@ async fn receive(mut stream: UnixStream, inbox: Inbox) -> io::Result<()> {
 impl Transport for UnixSockets {
     async fn start(&self, inbox: Inbox) -> Result<(), TransportError> {
         let (events, mut next_event) = mpsc::unbounded_channel();
-        let (runtime, tasks) = (Handle::current(), TaskTracker::new());
+        let runtime = Handle::current();
+        let tasks = TaskTracker::new();
         let running =
             Arc::new(Running { inbox: inbox.clone(), links: Mutex::default(), events, runtime, tasks });
         if self.closed.is_cancelled() || self.running.set(Arc::clone(&running)).is_err() {
@@ -240,12 +243,14 @@ impl Transport for UnixSockets {
                 address: file.0.display().to_string(),
                 cause: cause.into(),
             })?;
-            let (cluster, node) = (inbox.identity.cluster, inbox.identity.node);
+            let cluster = inbox.identity.cluster;
+            let node = inbox.identity.node;
             let hello = Arc::new(Hello { cluster, node, introduction: self.introduction.clone() });
             let accept = Arc::clone(&running).accept(listener, hello, self.closed.clone());
             running.spawn(&self.closed, async move {
                 // The file goes before the listener, so that it cannot be that of a successor.
-                let (accept, _file) = (std::pin::pin!(accept), file);
+                let accept = std::pin::pin!(accept);
+                let _file = file;
                 accept.await;
             });
         }

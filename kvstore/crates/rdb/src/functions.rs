@@ -46,7 +46,8 @@ pub fn decode(payload: &[u8], max_bytes: usize) -> Result<Vec<Vec<u8>>, PayloadE
     if crc64(0, checked) != u64::from_le_bytes(*checksum) {
         return Err(PayloadError::Checksum);
     }
-    let (mut reader, mut sources) = (Reader::new(libraries, Dialect::Redis), Vec::new());
+    let mut reader = Reader::new(libraries, Dialect::Redis);
+    let mut sources = Vec::new();
     reader.memory_budget = max_bytes;
     while let Ok(opcode) = reader.byte() {
         if opcode != LIBRARY_OPCODE {

@@ -106,7 +106,8 @@ fn chunked<'a, T: 'a>(
 ) -> Parts<'a> {
     let mut elements = elements.peekable();
     Box::new(iter::from_fn(move || {
-        let (mut together, mut size) = (Vec::new(), 0);
+        let mut together = Vec::new();
+        let mut size = 0;
         while let Some(element) = elements.next_if(|next| size == 0 || size + bytes(next) <= PART_BYTES) {
             size += bytes(&element) + FRAME_BYTES;
             together.push(element);
@@ -221,7 +222,9 @@ impl Part {
                 vec![all(b"XADD", &mut [id].into_iter().chain(fields.iter().cloned()))]
             }
             Self::Stream { last, added, deleted } => {
-                let (last, added, deleted) = (last.to_string(), added.to_string(), deleted.to_string());
+                let last = last.to_string();
+                let added = added.to_string();
+                let deleted = deleted.to_string();
                 let xsetid: [&[u8]; 7] = [
                     b"XSETID",
                     key,
@@ -243,7 +246,9 @@ impl Part {
             }
             Self::Consumer { group, name } => vec![words([b"XGROUP", b"CREATECONSUMER", key, group, name])],
             Self::Pending { group, consumer, id, given_at, count } => {
-                let (id, given_at, count) = (id.to_string(), given_at.to_string(), count.to_string());
+                let id = id.to_string();
+                let given_at = given_at.to_string();
+                let count = count.to_string();
                 let claim: [&[u8]; 12] = [
                     b"XCLAIM",
                     key,

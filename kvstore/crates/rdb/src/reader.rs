@@ -33,7 +33,8 @@ pub(crate) type AnyReader<'a> = Reader<dyn Read + 'a>;
 
 impl<R> Reader<R> {
     pub(crate) fn new(from: R, dialect: Dialect) -> Self {
-        let (max_string_bytes, memory_budget) = (MAX_STRING_BYTES, usize::MAX);
+        let max_string_bytes = MAX_STRING_BYTES;
+        let memory_budget = usize::MAX;
         Self { dialect, checksum: 0, read_bytes: 0, max_string_bytes, memory_budget, from }
     }
 }
@@ -110,7 +111,8 @@ impl<R: Read + ?Sized> Reader<R> {
             Length::Encoding(1) => i64::from(i16::from_le_bytes(self.take()?)),
             Length::Encoding(2) => i64::from(i32::from_le_bytes(self.take()?)),
             Length::Encoding(3) => {
-                let (packed, length) = (self.length()?, self.length()?);
+                let packed = self.length()?;
+                let length = self.length()?;
                 if length > MAX_STRING_BYTES {
                     return Err(self.damaged("a compressed string expands to more than 512 MiB"));
                 }

@@ -95,7 +95,8 @@ fn read_parts<'a, T>(
     part: impl Fn(Vec<T>) -> Part,
     mut read: impl FnMut(&mut AnyReader<'a>) -> Result<T>,
 ) -> Result<Vec<Part>> {
-    let (mut left, mut parts) = (r.length()?, Vec::new());
+    let mut left = r.length()?;
+    let mut parts = Vec::new();
     while left > 0 {
         let count = left.min(ELEMENTS_PER_PART);
         left -= count;
@@ -167,7 +168,8 @@ fn stream(r: &mut AnyReader<'_>, kind: u8, extras: Option<&mut Extras>) -> Resul
     }
     let entry_count = r.length()?;
     let last = StreamId(r.length()?, r.length()?);
-    let (mut added, mut deleted) = (entry_count, StreamId::default());
+    let mut added = entry_count;
+    let mut deleted = StreamId::default();
     if kind > 15 {
         r.skip_lengths(2)?;
         deleted = StreamId(r.length()?, r.length()?);
@@ -321,7 +323,8 @@ pub(crate) fn skip_module(r: &mut AnyReader<'_>) -> Result<()> {
 }
 
 fn id(bytes: [u8; 16]) -> StreamId {
-    let (millis, number) = (u128::from_be_bytes(bytes) >> 64, u128::from_be_bytes(bytes));
+    let millis = u128::from_be_bytes(bytes) >> 64;
+    let number = u128::from_be_bytes(bytes);
     StreamId(millis as u64, number as u64)
 }
 
@@ -346,7 +349,8 @@ fn entries(
     let mut entries = Vec::new();
     for _ in 0..all {
         let flags = number(rest.next())?;
-        let (millis, sequence) = (number(rest.next())?, number(rest.next())?);
+        let millis = number(rest.next())?;
+        let sequence = number(rest.next())?;
         let id = StreamId(first.0.wrapping_add(millis as u64), first.1.wrapping_add(sequence as u64));
         let mut fields = Vec::new();
         if flags & HAS_SAME_FIELDS != 0 {

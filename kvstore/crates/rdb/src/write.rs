@@ -31,7 +31,10 @@ pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
 
 /// Like [`value`], in a newer encoding if `extras` needs it.
 pub fn whole_value(parts: Vec<Part>, extras: &Extras, dialect: Dialect) -> (Vec<u8>, u16) {
-    let (mut kind, mut version, mut count, mut out) = (0, PLAIN, 0, Vec::new());
+    let mut kind = 0;
+    let mut version = PLAIN;
+    let mut count = 0;
+    let mut out = Vec::new();
     let mut fields = Vec::new();
     let mut stream = Stream::default();
     for part in parts {
@@ -344,7 +347,8 @@ mod tests {
     fn encoded_values_round_trip() {
         let field = |name, deadline| Field { name: bytes(name), value: bytes("v"), deadline };
         let entry = |millis, name: &str| Part::Entry(StreamId(millis, 3), vec![bytes(name), vec![b'v'; 300]]);
-        let (group, consumer) = (bytes("g"), bytes("c"));
+        let group = bytes("g");
+        let consumer = bytes("c");
         for parts in [
             vec![Part::Elements(vec![bytes("a"), bytes("12"), Vec::new(), vec![7; 70_000]])],
             vec![Part::Members(vec![bytes("a"), bytes("b")])],

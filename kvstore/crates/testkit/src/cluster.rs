@@ -87,7 +87,9 @@ impl Cluster {
     /// The command-line arguments for starting `node`.
     pub fn arguments(&self, node: usize) -> Vec<String> {
         let seeds: Vec<String> = self.running().map(|seed| self.peer(seed)).collect();
-        let (seeds, peer, members) = (seeds.join(","), self.peer(node), self.members());
+        let seeds = seeds.join(",");
+        let peer = self.peer(node);
+        let members = self.members();
         let cluster = if self.data_dir(node).exists() {
             vec![]
         } else if node <= self.initial_members.len() {

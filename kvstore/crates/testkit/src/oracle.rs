@@ -22,7 +22,8 @@ impl<S: Read + Write> Line<S> {
             write::bulk(&mut request, argument);
         }
         self.0.write_all(&request).expect("the server reads");
-        let (mut reply, mut buffer) = (Vec::new(), vec![0; 1 << 20]);
+        let mut reply = Vec::new();
+        let mut buffer = vec![0; 1 << 20];
         while !reply.ends_with(b"\r\n") || length(&reply).is_none() {
             let read = self.0.read(&mut buffer).expect("the server answers");
             assert!(read > 0, "the server has closed the connection at {}", command.concat().escape_ascii());

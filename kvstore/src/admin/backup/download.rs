@@ -35,7 +35,8 @@ enum Begun<'a> {
 }
 
 async fn begin(endpoints: &[String], timeout: Duration) -> Result<Begun<'_>> {
-    let (mut exit, mut failures) = (Exit::Error, Vec::new());
+    let mut exit = Exit::Error;
+    let mut failures = Vec::new();
     for endpoint in endpoints {
         let error = match begin_part(endpoint, "BEGIN", &[], timeout).await {
             Ok((header, client)) => return Ok(Begun::Whole(header, Box::new(client))),

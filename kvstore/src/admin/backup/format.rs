@@ -35,7 +35,8 @@ pub(crate) struct Backups {
 impl BackupFormat for Backups {
     fn describe(&self, from: &mut dyn Read) -> Result<Summary> {
         let backup = Reader::open(from).map_err(Failure::error)?;
-        let (header, mut json) = (backup.header(), to_json(backup.header()));
+        let header = backup.header();
+        let mut json = to_json(backup.header());
         json["settings"] = json!(backup.settings());
         let mut lines = vec![
             format!("cluster   {}, taken at node {}", header.cluster, header.node),

@@ -31,7 +31,8 @@ pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Re
     let (headers, clients): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
     let header = merged_header(&headers, groups).map_err(interrupted)?;
     let (senders, parts): (Vec<_>, Vec<_>) = clients.iter().map(|_| mpsc::channel(BUFFERED_CHUNKS)).unzip();
-    let ((output, mut merged), whole) = (mpsc::channel(BUFFERED_CHUNKS), header.clone());
+    let (output, mut merged) = mpsc::channel(BUFFERED_CHUNKS);
+    let whole = header.clone();
     let merging = spawn_blocking(move || {
         merge(&whole, parts.into_iter().map(|part| ChunkReader(part, Bytes::new())), ChunkWriter::new(output))
     });
@@ -60,7 +61,8 @@ pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Re
 
 /// Returns the number of groups, and the backups that have begun, starting with that of the first group.
 async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Client)>)> {
-    let (mut failed, mut why) = (BTreeSet::new(), String::new());
+    let mut failed = BTreeSet::new();
+    let mut why = String::new();
     'attempts: for attempt in 0..ATTEMPTS {
         sleep(RETRY_DELAY * attempt as u32).await;
         let status = fetch_report(seed, None, timeout).await.map_err(|error| interrupted(explain(&error)))?;

@@ -123,7 +123,8 @@ impl User {
         let value = vec![b'x'; options.value_size as usize];
         let ttl = options.ttl.map(|ttl| ttl.as_millis().to_string());
         let set_options: Vec<&[u8]> = ttl.iter().flat_map(|millis| [&b"PX"[..], millis.as_bytes()]).collect();
-        let (mut hits, mut commands) = (0, BytesMut::new());
+        let mut hits = 0;
+        let mut commands = BytesMut::new();
         while lookups > 0 {
             let draw = |_| key_name(zipf(options.keys, options.zipf, self.random.f64()));
             let keys: Vec<_> = (0..lookups.min(options.pipeline)).map(draw).collect();
@@ -158,7 +159,9 @@ impl User {
 /// Maps a uniform number in `0..1` to a key below `keys`, of which 0 is the most popular. It inverts the
 /// integral of `x^-exponent`, which approximates Zipf's law without a table.
 fn zipf(keys: u64, exponent: f64, uniform: f64) -> u64 {
-    let (low, high, power) = (0.5_f64, keys as f64 + 0.5, 1.0 - exponent);
+    let low = 0.5_f64;
+    let high = keys as f64 + 0.5;
+    let power = 1.0 - exponent;
     let rank = if power.abs() < 1e-9 {
         low * (high / low).powf(uniform)
     } else {

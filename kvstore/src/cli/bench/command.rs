@@ -265,7 +265,8 @@ fn compare(before: &Path, after: &Path, output: OutputFormat) -> Result {
 }
 
 fn results(path: &Path) -> anyhow::Result<Results> {
-    let (name, advice) = (path.display(), "write one with 'kvstore bench -o json > FILE'");
+    let name = path.display();
+    let advice = "write one with 'kvstore bench -o json > FILE'";
     let json = std::fs::read(path).context(format!("cannot read {name}"))?;
     serde_json::from_slice(&json).ok().context(format!("{name} is not a benchmark result; {advice}"))
 }

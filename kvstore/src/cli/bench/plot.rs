@@ -77,7 +77,8 @@ pub fn svg(title: &str, runs: &[Summary]) -> String {
         let mut points = String::new();
         let mut marks = String::new();
         for run in &runs {
-            let (at_x, at_y) = (x(run.per_second()), y(percentile(run).max(1) as f64));
+            let at_x = x(run.per_second());
+            let at_y = y(percentile(run).max(1) as f64);
             let _ = write!(points, "{at_x:.1},{at_y:.1} ");
             let _ = write!(
                 marks,

@@ -205,7 +205,8 @@ impl Comparison {
     ///
     /// The files differ in their number of runs, or in a run's load.
     pub fn of(before: &Results, after: &Results) -> Result<Vec<Self>, String> {
-        let (before, after) = (before.runs(), after.runs());
+        let before = before.runs();
+        let after = after.runs();
         if before.len() != after.len() {
             return Err(format!(
                 "the first file holds {} runs, the second {}: compare files of the same sweep",

@@ -36,7 +36,8 @@ impl Template {
     fn parse(text: &str, value: &[u8]) -> Result<Self, String> {
         let mut template = Self { bytes: Vec::new(), key_offsets: Vec::new(), commands: 0 };
         for line in text.split(" ; ") {
-            let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
+            let mut buffer = format!("{line}\r\n").into_bytes();
+            let mut parser = Parser::default();
             parser.parse(&mut buffer).map_err(|error| error.to_string())?;
             if parser.is_empty() {
                 return Err(format!("'{text}' has an empty command"));
@@ -66,7 +67,8 @@ impl Template {
 
 /// Replaces the placeholders in an argument, and returns the offsets of its keys.
 fn substitute(argument: &[u8], value: &[u8]) -> (Vec<u8>, Vec<usize>) {
-    let (mut filled, mut key_offsets) = (Vec::new(), Vec::new());
+    let mut filled = Vec::new();
+    let mut key_offsets = Vec::new();
     for piece in argument.split_inclusive(|byte| *byte == b'}') {
         if let Some(text) = piece.strip_suffix(b"{key}") {
             key_offsets.push(filled.len() + text.len());

@@ -320,7 +320,8 @@ impl Connection {
     async fn exchange(&self, stream: &Stream) -> Result<(), String> {
         let end = self.plan.measured.end;
         let is_closed_loop = self.plan.options.rate.is_none();
-        let (mut incoming, mut arrived) = (BytesMut::new(), vec![0; READ_BYTES]);
+        let mut incoming = BytesMut::new();
+        let mut arrived = vec![0; READ_BYTES];
         loop {
             if is_closed_loop && self.in_flight() == 0 {
                 let now = Instant::now();

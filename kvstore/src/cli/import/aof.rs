@@ -120,7 +120,8 @@ impl Aof {
 
     /// Any failure is fatal: Redis only logs commands that succeeded, and later ones depend on their effects.
     fn apply(&mut self, command: &Command) -> Result<()> {
-        let (Command { offset, name, .. }, words) = (command, command.words());
+        let Command { offset, name, .. } = command;
+        let words = command.words();
         let applied = match (&name.to_ascii_uppercase()[..], &words[1..]) {
             (b"SELECT", [number]) => self.select(number),
             _ if depends_on_server(&words) => {

@@ -116,7 +116,8 @@ impl Layout {
 
     /// The slots that are migrating in either layout, have several owners, or changed their owner.
     fn unstable_slots(&self, later: &Self) -> Slots {
-        let (before, after) = (self.owners(), later.owners());
+        let before = self.owners();
+        let after = later.owners();
         let changed = (0..HASH_SLOTS).filter(|slot| {
             before.get(slot) != after.get(slot) || before.get(slot).is_some_and(|owners| owners.len() > 1)
         });
@@ -129,7 +130,9 @@ impl Node {
     /// Parses `id ip:port@bus[,hostname] flags primary ping pong epoch link slot...`, as sent by `asked`.
     fn parse(line: &str, asked: &Url) -> Option<Self> {
         let mut fields = line.split(' ');
-        let (id, endpoint, flags) = (fields.next()?, fields.next()?, fields.next()?);
+        let id = fields.next()?;
+        let endpoint = fields.next()?;
+        let flags = fields.next()?;
         let mut node = Self {
             id: id.to_owned(),
             url: asked.clone(),

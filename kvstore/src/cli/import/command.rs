@@ -68,7 +68,8 @@ const MAX_QUEUED_BATCHES: usize = 4;
 pub(in crate::cli) async fn run(options: &ImportOptions, plugins: Plugins) -> Result {
     let url = options.from.contains("://").then(|| Url::parse(&options.from)).transpose();
     let url = url.map_err(|error| Failure::error(format!("cannot import from this URL: {error}")))?;
-    let (spool_dir, client) = (options.spool_dir.clone().unwrap_or_else(env::temp_dir), &options.client);
+    let spool_dir = options.spool_dir.clone().unwrap_or_else(env::temp_dir);
+    let client = &options.client;
     // As for a node, 0 keeps all values in memory.
     let capacity = options.value_cache.filter(|capacity| *capacity > 0);
     match (url, capacity) {
@@ -122,7 +123,9 @@ async fn read_once(input: Input, options: &ImportOptions) -> Result {
 }
 
 async fn import(input: Input, client: &ClientOptions, mut staging: Option<Staging>) -> Result {
-    let (name, mut target, (sink, mut batches)) = (input.to_string(), Target::new(client), batches());
+    let name = input.to_string();
+    let mut target = Target::new(client);
+    let (sink, mut batches) = batches();
     let reader = input.spawn(sink);
     while let Some(batch) = batches.recv().await {
         let batches = match &mut staging {
@@ -147,7 +150,8 @@ async fn import(input: Input, client: &ClientOptions, mut staging: Option<Stagin
 }
 
 async fn rehearse(input: Input, client: &ClientOptions) -> Result {
-    let (name, (sink, mut batches)) = (input.to_string(), batches());
+    let name = input.to_string();
+    let (sink, mut batches) = batches();
     let cannot_import = || format!("cannot import {name}");
     let mut rehearsal = Rehearsal::start(client).await.with_context(cannot_import)?;
     let reader = input.spawn(sink);

@@ -182,7 +182,8 @@ fn read_backup(from: impl Read, sink: &mut Sink) -> Result<()> {
         let Some(record) = backup.record()? else { return Ok(None) };
         let Record { database, deadline, key, value, is_more, .. } = record;
         let value = if record.has_commands() {
-            let (mut commands, mut parser) = (BytesMut::from(value), Parser::new(Limits::NONE));
+            let mut commands = BytesMut::from(value);
+            let mut parser = Parser::new(Limits::NONE);
             parser.parse(&mut commands)?;
             Contents::Made { commands, count: parser.len(), is_more }
         } else {
@@ -194,7 +195,8 @@ fn read_backup(from: impl Read, sink: &mut Sink) -> Result<()> {
 }
 
 fn read_json_lines(mut from: impl BufRead, sink: &mut Sink) -> Result<()> {
-    let (mut number, mut libraries) = (0_u64, Vec::new());
+    let mut number = 0_u64;
+    let mut libraries = Vec::new();
     join_parts(sink, || {
         loop {
             let mut line = Vec::new();

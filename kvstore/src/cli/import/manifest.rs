@@ -113,7 +113,8 @@ fn entries(manifest: &Path) -> Result<Vec<Entry>> {
 impl Entry {
     /// Parses pairs of names and values, which are quoted like the arguments of an inline command.
     fn parse(line: &str) -> Option<Self> {
-        let (mut buffer, mut parser) = (format!("{line}\n").into_bytes(), Parser::default());
+        let mut buffer = format!("{line}\n").into_bytes();
+        let mut parser = Parser::default();
         parser.parse(&mut buffer).ok().filter(|()| !parser.is_empty())?;
         let words: Vec<_> = parser.command(0, &buffer).from(0).collect();
         let field = |wanted: &str| {

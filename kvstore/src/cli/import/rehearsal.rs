@@ -96,7 +96,8 @@ impl Demand {
             _ => (0, ""),
         };
         if needed > limit {
-            let (needed, limit) = (Size(needed), Size(limit));
+            let needed = Size(needed);
+            let limit = Size(limit);
             bail!("{what} {needed}, but maxmemory is {limit} and the policy is {policy}; raise maxmemory");
         }
         Ok((kept + self.total).saturating_sub(limit))

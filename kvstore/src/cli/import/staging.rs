@@ -27,7 +27,8 @@ impl Staging {
 
     /// The batches to store instead of `batch`, in order.
     pub(super) fn convert(&mut self, Batch { database, keys }: Batch) -> Result<[Batch; 2]> {
-        let (mut staged, mut renames) = (Vec::new(), Vec::new());
+        let mut staged = Vec::new();
+        let mut renames = Vec::new();
         for (index, mut key) in keys.into_iter().enumerate() {
             let mut parser = Parser::new(Limits::NONE);
             parser.parse(&mut key.bytes)?;
@@ -45,13 +46,15 @@ impl Staging {
                     staged.push(conditional(&[&[whole, &[b"NX"]].concat()]));
                 }
                 first => {
-                    let (name, mut bytes) = (self.name(key.slot, index), BytesMut::new());
+                    let name = self.name(key.slot, index);
+                    let mut bytes = BytesMut::new();
                     for mut command in (0..parser.len()).map(command) {
                         let position = if command.first().is_some_and(|it| is(it, "XGROUP")) { 2 } else { 1 };
                         command.get_mut(position).into_iter().for_each(|key| *key = name.as_bytes());
                         write::command(&mut bytes, &command);
                     }
-                    let (name, original) = (name.as_bytes(), first.get(1).copied().unwrap_or_default());
+                    let name = name.as_bytes();
+                    let original = first.get(1).copied().unwrap_or_default();
                     renames.push(conditional(&[&[b"RENAMENX", name, original], &[b"DEL", name]]));
                     staged.push(KeyCommands { bytes, ..key });
                 }

@@ -183,7 +183,9 @@ impl<'a> Target<'a> {
             (0..key.count).map(move |reply| (index, is_conditional && reply == 0))
         };
         let mut key_of_reply = batch.keys.iter().enumerate().flat_map(replies);
-        let (mut moved, mut first_error, mut kept) = (BTreeMap::new(), None, 0);
+        let mut moved = BTreeMap::new();
+        let mut first_error = None;
+        let mut kept = 0;
         let exchange = client.exchange(&bytes, key_of_reply.clone().count(), |reply| {
             match (key_of_reply.next(), reply) {
                 (Some((index, _)), Value::Error(error)) if ErrorCode::of(&error) == ErrorCode::Moved => {

@@ -114,7 +114,8 @@ pub(super) async fn compare(
 /// Before Redis 7, both `PTTL` and the replication stream give TTLs relative to the time of the command.
 async fn has_relative_ttls(input: &Input) -> Result<bool> {
     let Input::Server { url, timeout, .. } = input else { return Ok(false) };
-    let (url, timeout) = (url.clone(), *timeout);
+    let url = url.clone();
+    let timeout = *timeout;
     let info = spawn_blocking(move || anyhow::Ok(Connection::open(&url, timeout)?.info("server")?)).await??;
     let major = info.and_then(|info| info.get("redis_version")?.split('.').next()?.parse::<u32>().ok());
     Ok(major < Some(7))
@@ -299,7 +300,8 @@ mod tests {
     #[test]
     fn only_a_key_that_is_expiring_may_be_absent_from_one_side() {
         let key = |digest, expires_at| Some(Fingerprint { digest, expires_at });
-        let (soon, later) = (Some(1_000), Some(90_000));
+        let soon = Some(1_000);
+        let later = Some(90_000);
         for (source, target, tolerance, expected) in [
             (key(1, later), key(1, later), 0, None),
             (key(1, soon), None, 0, None),

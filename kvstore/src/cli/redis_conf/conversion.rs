@@ -82,7 +82,8 @@ impl Conversion {
                 Err(_) => bail!("{}: '{name}' must be a number from 0 to 65535", port.place),
             },
         };
-        let (plain, tls) = (port("port", 6379)?, port("tls-port", 0)?);
+        let plain = port("port", 6379)?;
+        let tls = port("tls-port", 0)?;
         let host = source.last("bind").map_or_else(|| "0.0.0.0".into(), |bind| self.choose_host(bind));
         match (plain, tls) {
             // Redis listens only on a Unix socket.
@@ -141,7 +142,8 @@ impl Conversion {
 
     /// Converts one directive. The error says why it does not carry over.
     fn add(&mut self, directive: &Directive, source: &Source, serve: &Command) -> Result<(), String> {
-        let (name, value) = (&*directive.name, directive.value());
+        let name = &*directive.name;
+        let value = directive.value();
         let path = || source.resolve(&value).display().to_string();
         match (name, &*value.to_ascii_lowercase()) {
             ("tls-auth-clients", "optional") => return Err("client certificates are not requested".into()),

@@ -26,7 +26,10 @@ impl Format {
     /// `None` if the file is in neither format.
     pub(in crate::cli) fn of(bytes: &[u8]) -> Option<Self> {
         let text = decode(bytes);
-        let (mut total, mut users, mut known, mut assignments) = (0, 0, 0, 0);
+        let mut total = 0;
+        let mut users = 0;
+        let mut known = 0;
+        let mut assignments = 0;
         for (_, line) in lines(&text) {
             let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
             let is_assignment = name.contains('=') || rest.trim_start().starts_with('=');
@@ -87,7 +90,8 @@ impl Source {
         let mut source = Self { directives: Vec::new(), directory, files_read: 1 };
         source.add(file, &bytes, format)?;
         if let Some(acl) = source.last("aclfile").filter(|acl| !acl.value().is_empty()) {
-            let (path, place) = (source.resolve(&acl.value()), acl.place.clone());
+            let path = source.resolve(&acl.value());
+            let place = acl.place.clone();
             source.add(&path, &read(&path).context(place)?, Format::Acl)?;
         }
         Ok(source)
@@ -163,7 +167,8 @@ fn split(line: &str, format: Format) -> Result<Vec<String>> {
         return Ok(line.split_ascii_whitespace().map(str::to_owned).collect());
     }
     // Directives are quoted like inline commands. The leading space keeps a `*` from starting a RESP array.
-    let (mut buffer, mut parser) = (format!(" {line}\r\n").into_bytes(), Parser::default());
+    let mut buffer = format!(" {line}\r\n").into_bytes();
+    let mut parser = Parser::default();
     parser.parse(&mut buffer)?;
     let args = (0..parser.len()).flat_map(|index| parser.command(index, &buffer).from(0));
     args.map(|arg| String::from_utf8(arg.to_vec()).ok().context(NOT_TEXT)).collect()
@@ -175,7 +180,8 @@ fn expand(path: PathBuf) -> Result<Vec<PathBuf>> {
     if !pattern.iter().any(|byte| b"*?[".contains(byte)) {
         return Ok(vec![path]);
     }
-    let (directory, mut files) = (directory_of(&path), Vec::new());
+    let directory = directory_of(&path);
+    let mut files = Vec::new();
     for entry in directory.read_dir().with_context(|| format!("cannot read {}", directory.display()))? {
         let name = entry?.file_name();
         if matches(pattern, name.as_encoded_bytes()) && !name.as_encoded_bytes().starts_with(b".") {

@@ -10,7 +10,9 @@ use crate::{
 /// The result never allows more than `rules` do: if an unsupported rule might restrict the user, the
 /// user is disabled.
 pub(super) fn convert(rules: &[String], has_all_channels: bool) -> (Vec<String>, Vec<String>) {
-    let (mut user, mut losses, mut is_disabled) = (User::new(&TABLE.catalog, 0), Vec::new(), false);
+    let mut user = User::new(&TABLE.catalog, 0);
+    let mut losses = Vec::new();
+    let mut is_disabled = false;
     // `acl-pubsub-default` applies to a new user, to `reset`, and to each selector.
     let channels = if has_all_channels { "allchannels" } else { "resetchannels" };
     let _ = user.apply(channels);

@@ -105,7 +105,8 @@ pub(super) fn retries(
             rejected_from = at + 1;
         }
     }
-    let (mut positions, mut delay) = (Vec::new(), None);
+    let mut positions = Vec::new();
+    let mut delay = None;
     for (at, attempt) in attempts.iter().enumerate() {
         match attempt {
             Attempt::Unknown => {}

@@ -105,8 +105,11 @@ pub(crate) trait Progress: Proposer {
 
 impl Progress for Group {
     async fn stalled(&self, election: Duration, progress: Duration) {
-        let (leader, applied) = (self.leader(), &self.metrics().applied_index);
-        let (mut led_at, mut applied_at, mut slot) = (Instant::now(), Instant::now(), applied.get());
+        let leader = self.leader();
+        let applied = &self.metrics().applied_index;
+        let mut led_at = Instant::now();
+        let mut applied_at = Instant::now();
+        let mut slot = applied.get();
         while led_at.elapsed() < election && applied_at.elapsed() < progress {
             tokio::time::sleep(MAX_BACKOFF).await;
             if leader.borrow().is_some() {

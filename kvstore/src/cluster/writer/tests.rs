@@ -169,7 +169,8 @@ async fn the_first_write_waits_for_a_session() {
 
 #[tokio::test]
 async fn a_group_without_a_leader_does_not_block_other_groups() {
-    let ((led, writer), (leaderless, stuck)) = (group(), group());
+    let (led, writer) = group();
+    let (leaderless, stuck) = group();
     leaderless.0.lock().unwrap().plan = [Fault::Stall].into();
     let batches = [(&stuck, "a"), (&writer, "b")];
     let writes = batches.map(|(writer, text)| writer.write(vec![append(text)], TIMEOUT / 3));
@@ -254,7 +255,8 @@ async fn a_write_outlasts_its_timeout_only_in_a_group_that_makes_progress() {
     for (makes_progress, expected) in
         [(true, Ok(":2\r\n".into())), (false, Err(WriteError::Proposal(ProposeError::Unknown)))]
     {
-        let ((group, writer), timeout) = (group(), Duration::from_secs(2));
+        let (group, writer) = group();
+        let timeout = Duration::from_secs(2);
         writer.write_one(append("a"), timeout).await.unwrap();
         group.0.lock().unwrap().makes_progress = makes_progress;
         group.0.lock().unwrap().plan.extend([Fault::LoseReply, Fault::Stall, Fault::Reject]);

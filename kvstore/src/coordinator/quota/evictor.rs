@@ -126,7 +126,8 @@ impl Evictor {
     /// Evicts keys of up to about `bytes` in total from `replicas`, which hold `share` of this node's keys. Returns
     /// false if a group has failed.
     async fn round(&mut self, memory: &Memory, replicas: &[Arc<Replica>], share: f64, bytes: u64) -> bool {
-        let (tracker, policy) = (&memory.tracker, memory.policy());
+        let tracker = &memory.tracker;
+        let policy = memory.policy();
         let samples_per_victim = memory.tuning.eviction_samples.get().max(1);
         let average_bytes = tracker.used_memory() / tracker.keys().max(1);
         let victims = bytes.div_ceil(average_bytes.max(1)).clamp(MIN_VICTIMS, MAX_VICTIMS);
@@ -143,7 +144,8 @@ impl Evictor {
         };
         let samples = join_all(replicas.iter().map(sample).collect::<Vec<_>>()).await;
         let is_complete = samples.iter().all(Result::is_ok);
-        let (mut candidates, mut revisions) = (Vec::new(), vec![0; samples.len()]);
+        let mut candidates = Vec::new();
+        let mut revisions = vec![0; samples.len()];
         for (group, sample) in samples.into_iter().enumerate() {
             let Ok((sample, sweep, revision)) = sample else { continue };
             self.sweeps[replicas[group].index] = sweep;
@@ -190,7 +192,8 @@ fn choose(
 
 /// Returns whether the group has executed the proposal.
 async fn evict(replica: &Replica, revision: u64, policy: EvictionPolicy, victims: &[u8]) -> bool {
-    let (revision, needs_ttl) = (revision.to_string(), if policy.is_volatile() { b"1" } else { b"0" });
+    let revision = revision.to_string();
+    let needs_ttl = if policy.is_volatile() { b"1" } else { b"0" };
     let operands = [revision.as_bytes(), needs_ttl, victims];
     let result = replica.write(Proposal::encode(Header::default(), op::EVICT.code, operands)).await;
     let is_executed = matches!(result.as_deref().map(Reply::of), Ok(Reply::Integer(_)));
@@ -266,7 +269,8 @@ mod tests {
 
     #[test]
     fn a_run_of_hot_keys_is_spared_until_no_colder_keys_are_left() {
-        let (mut distribution, hot) = (Distribution::default(), 0..20);
+        let mut distribution = Distribution::default();
+        let hot = 0..20;
         distribution.record(EvictionPolicy::AllKeysLru, &sample(1_000..2_000), 0.75);
         distribution.record(EvictionPolicy::AllKeysLru, &sample(hot.clone()), 0.25);
         assert!(chosen(hot.clone(), distribution.min_coldness(5), u64::MAX).is_empty());

@@ -226,7 +226,8 @@ impl Memory {
     }
 
     fn pressure_limit_with(&self, cluster: &Cluster, resident: impl Fn() -> Option<u64>) -> Option<u64> {
-        let (cgroup, configured) = (self.cgroup_limit()?, self.configured_limit()?);
+        let cgroup = self.cgroup_limit()?;
+        let configured = self.configured_limit()?;
         // A replica that is loading a snapshot has not reported the memory that it fills. With values on
         // disk, eviction frees no memory, because the cache refills.
         if cluster
@@ -278,7 +279,8 @@ impl Memory {
 
     /// The memory that eviction cannot free, assuming that the evictable keys are of average size.
     pub(crate) fn unevictable_bytes(&self) -> u64 {
-        let (used, keys) = (self.tracker.used_memory(), self.tracker.keys().max(1));
+        let used = self.tracker.used_memory();
+        let keys = self.tracker.keys().max(1);
         let evictable =
             if self.can_evict() { self.tracker.evictable_keys(self.policy()).min(keys) } else { 0 };
         (u128::from(used) * u128::from(keys - evictable) / u128::from(keys)) as u64
@@ -305,8 +307,9 @@ impl Memory {
     pub(crate) async fn wait(&self, limit: Duration) {
         self.waits.increment();
         self.throttled_until.store(self.started.elapsed().as_secs() + THROTTLED_SECONDS, Relaxed);
-        let (deadline, evicted, excess) =
-            (Instant::now() + limit, self.tracker.evicted_bytes(), self.excess());
+        let deadline = Instant::now() + limit;
+        let evicted = self.tracker.evicted_bytes();
+        let excess = self.excess();
         while Instant::now() < deadline {
             let changed = self.tracker.changed();
             // Other nodes' clients may take the space before this node sees it free. Waiting only for the
@@ -328,7 +331,8 @@ impl Memory {
 
     /// The reply to commands that add data, if memory is full.
     pub(super) fn error(&self) -> Option<RequestError> {
-        let (limit, policy) = (self.limit().filter(|_| self.is_full())?, self.policy());
+        let limit = self.limit().filter(|_| self.is_full())?;
+        let policy = self.policy();
         let origin = match limit {
             _ if limit == self.tuning.max_memory.get() => "",
             _ if Some(limit) == self.configured_limit() => " of another node",
@@ -343,14 +347,16 @@ impl Memory {
         } else {
             "eviction is not making progress; see 'kvstore status'".to_owned()
         };
-        let (used, limit) = (Size(self.tracker.used_memory()), Size(limit));
+        let used = Size(self.tracker.used_memory());
+        let limit = Size(limit);
         Some(RequestError::OutOfMemory(format!(
             "keys and values use {used}, the limit{origin} is {limit}; {advice}"
         )))
     }
 
     pub(super) fn expose(&self, to: &mut Exposition) {
-        let (limit, used) = (self.limit().unwrap_or_default(), self.tracker.used_memory());
+        let limit = self.limit().unwrap_or_default();
+        let used = self.tracker.used_memory();
         let evictable = if self.can_evict() { self.tracker.evictable_keys(self.policy()) } else { 0 };
         for (name, kind, help, value) in [
             (
@@ -418,7 +424,8 @@ mod tests {
 
         use crate::{platform::System, server::tests::settings, settings::ClusterMode, values::ValueStore};
 
-        let (settings, directory) = (settings(), tempfile::tempdir().unwrap());
+        let settings = settings();
+        let directory = tempfile::tempdir().unwrap();
         let owner = Owner { cluster: settings.cluster_id, node: settings.node };
         let storage = paxos_backends::open(paxos_backends::Backend::Memory, directory.path(), owner).unwrap();
         let node =

@@ -56,7 +56,9 @@ async fn measure(
     data_dir: &Path,
     min_free_disk: Option<u64>,
 ) {
-    let (usage, mut data, mut relief) = (&quota.usage, DataSize::default(), Relief::default());
+    let usage = &quota.usage;
+    let mut data = DataSize::default();
+    let mut relief = Relief::default();
     let mut was_rejecting = false;
     loop {
         quota.memory.refresh(cluster);
@@ -115,7 +117,8 @@ impl DataSize {
 
 /// The error for commands that add data, if too many disks are full.
 fn disk_error(quota: &Quota, cluster: &Cluster) -> Option<RequestError> {
-    let (usage, own) = (&quota.usage, cluster.settings.node);
+    let usage = &quota.usage;
+    let own = cluster.settings.node;
     let mut full = cluster.peers.announcing(|peer| peer.is_full);
     full.remove(&own);
     full.extend(quota.is_own_disk_full().then_some(own));
@@ -133,7 +136,8 @@ fn disk_error(quota: &Quota, cluster: &Cluster) -> Option<RequestError> {
         return None;
     }
     let problem = if usage.disk_full.get() > 0 {
-        let (free, reserve) = (Size(usage.disk_free.get()), Size(usage.disk_reserve.get()));
+        let free = Size(usage.disk_free.get());
+        let reserve = Size(usage.disk_reserve.get());
         format!("the disk of node {own} is full: {free} free, {reserve} needed")
     } else {
         format!("node {} is out of space", full.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))

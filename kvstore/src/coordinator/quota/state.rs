@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn writes_are_rejected_and_counted_while_a_quota_is_exceeded() {
-        let (quota, full) = (Quota::default(), RequestError::DiskFull("full".into()));
+        let quota = Quota::default();
+        let full = RequestError::DiskFull("full".into());
         assert_eq!(quota.admit(), Ok(()));
         quota.set_error(Some(full.clone()));
         assert_eq!(quota.admit(), Err(full));

@@ -95,7 +95,8 @@ impl Maintenance {
 
     /// Reclaims space until the engine fails.
     async fn reclaim(&self) -> Restart {
-        let (started, mut write_errors) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut write_errors = 0;
         let error = loop {
             sleep(INTERVAL).await;
             let mut result = self.blocking(|store| store.blobs.reclaim()).await;

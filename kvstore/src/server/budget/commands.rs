@@ -60,9 +60,11 @@ mod tests {
 
     #[tokio::test]
     async fn other_tasks_run_between_the_commands_of_busy_connections() {
-        let (budget, done) = (Arc::new(CommandBudget::new()), Arc::new(AtomicUsize::new(0)));
+        let budget = Arc::new(CommandBudget::new());
+        let done = Arc::new(AtomicUsize::new(0));
         for _ in 0..100 {
-            let (budget, done) = (budget.clone(), done.clone());
+            let budget = budget.clone();
+            let done = done.clone();
             tokio::spawn(async move {
                 for _ in 0..10 {
                     budget.spend(64).await;

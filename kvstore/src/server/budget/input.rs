@@ -146,7 +146,8 @@ mod tests {
         let budget = InputBudget::new();
         let [mut stalled, mut blocked, mut next] = <[Reservation<'_>; 3]>::default();
         assert!(extends(&mut stalled, &budget, HALF) && extends(&mut blocked, &budget, HALF));
-        let (read, execute) = (pin!(pending::<()>()), pin!(pending::<()>()));
+        let read = pin!(pending::<()>());
+        let execute = pin!(pending::<()>());
         tokio::select! {
             () = stalled.while_receiving(read) => unreachable!(),
             () = blocked.while_executing(Duration::ZERO, execute) => unreachable!(),

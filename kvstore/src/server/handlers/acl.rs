@@ -48,7 +48,9 @@ const SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 async fn acl(cx: &mut Context<'_>) -> HandlerResult {
-    let (auth, args, reply) = (&cx.env.services.auth, cx.args, &mut *cx.reply);
+    let auth = &cx.env.services.auth;
+    let args = cx.args;
+    let reply = &mut *cx.reply;
     let users = || auth.users.snapshot().users.into_iter();
     match cx.subcommand {
         "cat" if args.len() == 2 => list(reply, &categories::ALL),
@@ -90,7 +92,8 @@ fn text(arg: &[u8]) -> Result<String, RequestError> {
 
 /// `ACL DRYRUN username command [argument ...]`
 fn dry_run(cx: &mut Context<'_>) -> HandlerResult {
-    let (name, command) = (text(cx.args.get(2))?, cx.args.skip(3));
+    let name = text(cx.args.get(2))?;
+    let command = cx.args.skip(3);
     let user = cx.env.services.auth.users.find(&name);
     let user = user.ok_or_else(|| invalid!("User '{}' not found", excerpt(name.as_bytes())))?;
     let not_found = || invalid!("Command '{}' not found", excerpt(command.get(0)));
@@ -137,7 +140,9 @@ fn describe(user: &User, reply: &mut BytesMut) {
     texts(reply, &["passwords"]);
     list(reply, &user.password_hashes());
     let rules = |reply: &mut BytesMut, selector: &Selector| {
-        let (commands, keys, channels) = (selector.commands(), selector.keys(), selector.channels());
+        let commands = selector.commands();
+        let keys = selector.keys();
+        let channels = selector.channels();
         texts(reply, &["commands", &commands, "keys", &keys, "channels", &channels]);
     };
     rules(reply, user.root());
@@ -150,7 +155,9 @@ fn describe(user: &User, reply: &mut BytesMut) {
 }
 
 fn log(cx: &mut Context<'_>) -> HandlerResult {
-    let (log, args, reply) = (&cx.env.services.auth.users.log, cx.args, &mut *cx.reply);
+    let log = &cx.env.services.auth.users.log;
+    let args = cx.args;
+    let reply = &mut *cx.reply;
     if is(args.get(2), "RESET") {
         log.clear();
         return cx.ok();

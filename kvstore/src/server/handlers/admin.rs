@@ -164,7 +164,8 @@ async fn member(cx: &mut Context<'_>) -> HandlerResult {
 
 /// `KV.PLACEMENT SHOW`, `KV.PLACEMENT SET option value ...`
 async fn placement(cx: &mut Context<'_>) -> HandlerResult {
-    let (mut change, mut rest) = (PlacementChange::default(), cx.args.from(2));
+    let mut change = PlacementChange::default();
+    let mut rest = cx.args.from(2);
     while let Some(option) = rest.next() {
         let value = rest.next().ok_or(Syntax)?;
         let flag = || (is(value, "YES") || is(value, "NO")).then(|| is(value, "YES")).ok_or(Syntax);
@@ -250,7 +251,8 @@ async fn execute(cx: &mut Context<'_>, action: Action, position: usize) -> Handl
             return Err(Syntax.into());
         }
     }
-    let (coordinator, count) = (cx.env.coordinator, cx.env.cluster.replicas.groups());
+    let coordinator = cx.env.coordinator;
+    let count = cx.env.cluster.replicas.groups();
     let concerns_other_nodes = cx.env.cluster.sharding.is_on()
         && matches!(request.action, Action::Leader | Action::Members | Action::Transfer { .. })
         && request.group.is_none_or(|group| (group as usize) < count);
@@ -266,7 +268,8 @@ async fn execute_locally(
     coordinator: &Coordinator,
     request: &Request,
 ) -> Result<impl Serialize + use<>, RequestError> {
-    let (local, view) = (coordinator.cluster.local(), ClientView(&coordinator.cluster, ListenerKind::Plain));
+    let local = coordinator.cluster.local();
+    let view = ClientView(&coordinator.cluster, ListenerKind::Plain);
     local.execute(request, &view).await.map_err(|error| match error {
         admin::RequestError::Unavailable(why) => coordinator.unavailable(why),
         invalid => invalid!("{invalid}"),
@@ -281,7 +284,8 @@ async fn administer(
 ) -> Result<Vec<serde_json::Value>, RequestError> {
     coordinator.run(group, Administer(request.clone())).await.or_else(|failed| {
         let Some(why) = failed.retry_reason() else { return Err(failed) };
-        let (reason, error) = (Some(admin::Reason::NoLeader), Some(why.into()));
+        let reason = Some(admin::Reason::NoLeader);
+        let error = Some(why.into());
         Ok(vec![serde_json::json!(admin::Outcome {
             group: group as u32,
             reason,
@@ -359,7 +363,8 @@ mod tests {
     #[test]
     fn membership_goals_are_parsed_and_invalid_arguments_are_named() {
         let parse = |line: &str| {
-            let (mut buffer, mut parser) = (format!("KV.MEMBER {line}\r\n").into_bytes(), Parser::default());
+            let mut buffer = format!("KV.MEMBER {line}\r\n").into_bytes();
+            let mut parser = Parser::default();
             parser.parse(&mut buffer).unwrap();
             goal(line.split(' ').next().unwrap(), parser.command(0, &buffer), ClusterId(0x00c0_ffee))
         };

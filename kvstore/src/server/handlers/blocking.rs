@@ -97,7 +97,8 @@ pub(in crate::server) fn may_overtake(
 /// Waits until the clients that are blocked on the keys of a command have taken what is there. In Redis they do so
 /// within the push, but here each pop is a write of its own.
 pub(in crate::server) async fn hand_off(env: Env<'_>, database: u8, operation: &Operation, args: Args<'_>) {
-    let (blocked, newest) = (&env.services.blocked, env.services.blocked.newest());
+    let blocked = &env.services.blocked;
+    let newest = env.services.blocked.newest();
     let served = async {
         for key in operation.command.keys.of(args).map(Bytes::copy_from_slice) {
             let Some(replica) = env.cluster.replicas.get(env.cluster.shards.group_of(&key)) else { continue };
@@ -132,7 +133,9 @@ pub(in crate::server) async fn hand_off(env: Env<'_>, database: u8, operation: &
 }
 
 async fn block(cx: &mut Context<'_>) -> HandlerResult {
-    let (env, args, started) = (cx.env, cx.args, Instant::now());
+    let env = cx.env;
+    let args = cx.args;
+    let started = Instant::now();
     let operation = op::named(args.get(0));
     let found = operation.and_then(|operation| Some((operation, Wait::of(operation, args)?)));
     let (operation, wait) = found.ok_or_else(|| invalid!("'{}' is not a blocking command", cx.spec.name))?;
@@ -141,7 +144,8 @@ async fn block(cx: &mut Context<'_>) -> HandlerResult {
     if wait.keys.len() > MAX_KEYS {
         return Err(invalid!("a client can block on at most {MAX_KEYS} keys"));
     }
-    let (database, listener) = (cx.session.database, cx.session.endpoints.listener);
+    let database = cx.session.database;
+    let listener = cx.session.endpoints.listener;
     // Consumers that claim after different idle times wait for different entries, so they have separate queues.
     let queue = match (&wait.awaits, min_idle(&wait.awaits, args)) {
         (Awaited::ConsumerGroup(name), Some(idle)) => {
@@ -319,7 +323,9 @@ impl BlockingCall<'_> {
     }
 
     async fn probe(&self, read: Read) -> Result<Probe, RequestError> {
-        let (database, args, now) = (self.database, Arc::clone(&self.args), self.env.cluster.now());
+        let database = self.database;
+        let args = Arc::clone(&self.args);
+        let now = self.env.cluster.now();
         let Ok(replica) = self.replica() else { return Ok(Probe::Elsewhere) };
         match replica.inspect_values(read, move |machine| machine.database(database, now).probe(&args)).await
         {
@@ -342,7 +348,9 @@ impl BlockingCall<'_> {
 
     /// For a blocked `XREAD`, `$` means the last ID at the time of the call. The IDs follow the keys.
     async fn resolve_last_ids(&mut self, keys: &[usize]) -> HandlerResult {
-        let (database, args, keys) = (self.database, Arc::clone(&self.args), keys.to_vec());
+        let database = self.database;
+        let args = Arc::clone(&self.args);
+        let keys = keys.to_vec();
         let replica = self.replica()?;
         let resolved = replica.inspect_values(LOCAL, move |machine| {
             let pairs = keys.iter().filter_map(|at| Some((args.get(*at)?, at + keys.len())));

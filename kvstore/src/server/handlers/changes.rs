@@ -68,11 +68,14 @@ fn is_zero(id: &[u8]) -> bool {
 
 /// Replaces `0` with the ID before the oldest change, and creates no key in the place of a stream that is off.
 async fn start_consumer(cx: &mut Context<'_>) -> HandlerResult {
-    let (coordinator, args, is_xadd) = (cx.env.coordinator, cx.args, is(cx.args.get(0), "XADD"));
+    let coordinator = cx.env.coordinator;
+    let args = cx.args;
+    let is_xadd = is(cx.args.get(0), "XADD");
     let (operation, key) = if is_xadd { (&op::XADD, args.get(1)) } else { (&op::XGROUP, args.get(2)) };
     cx.while_connected(coordinator.wait_until_ready(operation, args.len() - 1)).await?;
     let group = coordinator.accept(cx.caller(), operation, args)?;
-    let (name, database) = (key.to_vec(), cx.session.database);
+    let name = key.to_vec();
+    let database = cx.session.database;
     let find = move |machine: &Machine| {
         let is_ordinary =
             machine.store().databases().any(|(it, keys)| it == database && keys.get(&name).is_some());

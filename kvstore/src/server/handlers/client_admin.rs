@@ -69,7 +69,8 @@ pub(super) fn answer(env: Env<'_>, args: Args<'_>, reply: &mut BytesMut) -> Hand
 
 /// `caller` is the client that sent the command, if it is connected to this node.
 fn run(env: Env<'_>, args: Args<'_>, caller: Option<u64>) -> Result<Outcome, RequestError> {
-    let (options, mut outcome) = (args.skip(2), Outcome::default());
+    let options = args.skip(2);
+    let mut outcome = Outcome::default();
     match &args.get(1).to_ascii_lowercase()[..] {
         b"kill" => outcome.clients = env.services.clients.kill(kill_filter(options, caller)?) as u64,
         b"list" => outcome.lines = list(env, options, caller)?.into_bytes(),

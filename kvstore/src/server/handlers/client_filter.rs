@@ -28,7 +28,8 @@ pub(super) fn list_filter(options: Args<'_>, caller: Option<u64>) -> Result<Filt
 pub(super) fn conditions(options: Args<'_>) -> impl Iterator<Item = (&[u8], Vec<&[u8]>)> {
     let mut rest = options.from(0).peekable();
     iter::from_fn(move || {
-        let (name, first) = (rest.next()?, rest.next());
+        let name = rest.next()?;
+        let first = rest.next();
         let is_list = is(name, "ID") || is(name, "NOT-ID");
         let more = iter::from_fn(|| rest.next_if(|word| is_list && number::integer(word).is_some()));
         Some((name, first.into_iter().chain(more).collect()))
@@ -44,7 +45,8 @@ fn all_of<'a>(
 ) -> Result<Filter<'a>, RequestError> {
     let mut filters = Vec::<(Filter<'a>, bool)>::new();
     for (name, values) in conditions(options) {
-        let (name, value) = (name.to_ascii_uppercase(), *values.first().ok_or(Syntax)?);
+        let name = name.to_ascii_uppercase();
+        let value = *values.first().ok_or(Syntax)?;
         match name.strip_prefix(b"NOT-").map_or((&name[..], true), |name| (name, false)) {
             (b"SKIPME", true) if is(value, "YES") || is(value, "NO") => {
                 skipped = caller.filter(|_| is(value, "YES"));

@@ -78,8 +78,11 @@ fn set_read_only(cx: &mut Context<'_>, read_only: bool) -> HandlerResult {
 }
 
 async fn cluster(cx: &mut Context<'_>) -> HandlerResult {
-    let (env, args, reply) = (cx.env, cx.args, &mut *cx.reply);
-    let (cluster, own) = (env.cluster, env.cluster.settings.node);
+    let env = cx.env;
+    let args = cx.args;
+    let reply = &mut *cx.reply;
+    let cluster = env.cluster;
+    let own = env.cluster.settings.node;
     require_support(cluster)?;
     cluster.wait_for_leaders().await;
     let per_group = cluster.is_redis_cluster() || cx.subcommand == "leaders";
@@ -131,7 +134,8 @@ async fn keys_in_slot(env: Env<'_>, slot: &[u8], limit: usize) -> Result<Vec<Byt
     let slot =
         number::integer(slot).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < HASH_SLOTS);
     let slot = slot.ok_or_else(|| invalid!("Invalid or out of range slot"))?;
-    let (mut cursor, mut keys) = (Cursor::at(slot), Vec::new());
+    let mut cursor = Cursor::at(slot);
+    let mut keys = Vec::new();
     let group = env.cluster.shards.group_of_slot(slot);
     // As in Redis, a node has no keys in the slots of other shards.
     if env.cluster.sharding.is_on() && env.cluster.serving(group).is_none() {
@@ -173,8 +177,9 @@ fn node_line(topology: &Topology, node: NodeId, own: NodeId) -> String {
     let role = if master.is_some() || topology.ranges.is_empty() { "slave" } else { "master" };
     let (fail, link) =
         if topology.down.contains(&node) { (",fail", "disconnected") } else { ("", "connected") };
-    let ((host, port), id, master) =
-        (topology.host_and_port(node), redis_node_id(node), master.as_deref().unwrap_or("-"));
+    let (host, port) = topology.host_and_port(node);
+    let id = redis_node_id(node);
+    let master = master.as_deref().unwrap_or("-");
     let mut line = format!("{id} {host}:{port}@0 {myself}{role}{fail} {master} 0 0 0 {link}");
     for SlotRange { first, last, .. } in topology.ranges_of(node) {
         let _ = if first == last { write!(line, " {first}") } else { write!(line, " {first}-{last}") };
@@ -252,7 +257,8 @@ mod tests {
             write(&topology, &mut reply);
             String::from_utf8(reply.to_vec()).unwrap()
         };
-        let (slots, shards) = (reply(slots), reply(shards));
+        let slots = reply(slots);
+        let shards = reply(shards);
         assert!(slots.starts_with("*1\r\n*4\r\n:0\r\n:9\r\n*4\r\n$3\r\n::1\r\n:1\r\n"), "{slots}");
         assert!(!slots.contains(":3\r\n$40"), "{slots}");
         assert_eq!((shards.matches("online").count(), shards.matches("failed").count()), (2, 1), "{shards}");

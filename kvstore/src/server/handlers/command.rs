@@ -47,7 +47,9 @@ const SUBCOMMANDS: &[Subcommand] = &[
 type Named = (String, Command);
 
 fn command(cx: &mut Context<'_>) -> HandlerResult {
-    let (catalog, args, reply) = (&cx.env.table.catalog, cx.args, &mut *cx.reply);
+    let catalog = &cx.env.table.catalog;
+    let args = cx.args;
+    let reply = &mut *cx.reply;
     match cx.subcommand {
         "count" => write::count(reply, catalog.len() as u64),
         "list" => list_names(catalog, args, reply)?,
@@ -85,7 +87,8 @@ fn select(
 }
 
 fn list_names(catalog: &Catalog, args: Args<'_>, reply: &mut BytesMut) -> HandlerResult {
-    let (filter, value) = (args.get(3), String::from_utf8_lossy(args.get(4)).to_lowercase());
+    let filter = args.get(3);
+    let value = String::from_utf8_lossy(args.get(4)).to_lowercase();
     let is_known = ["ACLCAT", "MODULE", "PATTERN"].iter().any(|known| is(filter, known));
     if args.len() > 2 && !(args.len() == 5 && is(args.get(2), "FILTERBY") && is_known) {
         return Err(Syntax.into());

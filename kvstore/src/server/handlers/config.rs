@@ -28,7 +28,8 @@ pub(super) const ROWS: &[Row] = &[Row::new(
 ])];
 
 async fn config(cx: &mut Context<'_>) -> HandlerResult {
-    let (env, args) = (cx.env, cx.args.skip(2));
+    let env = cx.env;
+    let args = cx.args.skip(2);
     match cx.subcommand {
         "get" => {
             get(cx, args);
@@ -76,7 +77,9 @@ async fn set(env: Env<'_>, args: Args<'_>) -> HandlerResult {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax.into());
     }
-    let (mut names, mut changes, mut password) = (Vec::new(), Vec::new(), None);
+    let mut names = Vec::new();
+    let mut changes = Vec::new();
+    let mut password = None;
     for (name, new) in args.from(0).step_by(2).zip(args.from(1).step_by(2)) {
         let setting = find("SET", name)?;
         let failed = |reason: &str| {

@@ -100,7 +100,8 @@ async fn hello(cx: &mut Context<'_>) -> HandlerResult {
         Some(version) if number::integer(version).is_some() => return Err(RequestError::NoProtocol),
         Some(_) => return Err(invalid!("Protocol version is not an integer or out of range")),
     };
-    let (mut name, mut credentials) = (None, None);
+    let mut name = None;
+    let mut credentials = None;
     while let Some(option) = options.next() {
         let syntax_error = || invalid!("Syntax error in HELLO option '{}'", excerpt(option));
         if is(option, "AUTH") {

@@ -54,7 +54,8 @@ const MEMORY: &[Subcommand] = &[
 ];
 
 fn slow_log(cx: &mut Context<'_>) -> HandlerResult {
-    let (mut entries, reply) = (cx.env.services.slow_log.entries(), &mut *cx.reply);
+    let mut entries = cx.env.services.slow_log.entries();
+    let reply = &mut *cx.reply;
     match cx.subcommand {
         "get" => {
             let count = if cx.args.len() == 2 { Some(10) } else { number::integer(cx.args.get(2)) };
@@ -155,7 +156,8 @@ fn histograms(cx: &mut Context<'_>) {
 }
 
 async fn memory(cx: &mut Context<'_>) -> HandlerResult {
-    let (env, args) = (cx.env, cx.args);
+    let env = cx.env;
+    let args = cx.args;
     match cx.subcommand {
         "usage" => {
             let has_samples =
@@ -164,7 +166,8 @@ async fn memory(cx: &mut Context<'_>) -> HandlerResult {
                 return Err(Syntax.into());
             }
             let group = env.coordinator.route(cx.caller(), cx.spec.resolved(args).keys, args, true)?;
-            let (database, key) = (cx.session.database, args.get(2).to_vec());
+            let database = cx.session.database;
+            let key = args.get(2).to_vec();
             match cx.inspect(group, move |it| it.database(database, None).memory_usage(&key)).await? {
                 Some(bytes) => write::count(cx.reply, bytes as u64),
                 None => write::null(cx.reply),
@@ -173,7 +176,8 @@ async fn memory(cx: &mut Context<'_>) -> HandlerResult {
         }
         "stats" => {
             let tracker = &env.services.quota.memory.tracker;
-            let (keys, bytes) = (tracker.keys(), tracker.used_memory());
+            let keys = tracker.keys();
+            let bytes = tracker.used_memory();
             write::map(cx.reply, 5);
             number_field(cx.reply, "total.allocated", platform::resident_bytes().unwrap_or_default());
             number_field(cx.reply, "clients.normal", env.services.clients.memory() as u64);

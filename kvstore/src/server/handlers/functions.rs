@@ -39,7 +39,8 @@ fn fcall(env: Env<'_>, _: Args<'_>) -> Run {
 }
 
 async fn function(cx: &mut Context<'_>) -> HandlerResult {
-    let (env, flags) = (cx.env, cx.spec.resolved(cx.args).flags);
+    let env = cx.env;
+    let flags = cx.spec.resolved(cx.args).flags;
     match env.coordinator.require("function", &op::FUNCTION).await {
         // There are no libraries before cluster version 4.
         Err(RequestError::Invalid(_)) if cx.subcommand == "list" => return cx.raw(b"*0\r\n"),

@@ -56,7 +56,8 @@ async fn import(cx: &mut Context<'_>) -> HandlerResult {
         let reason = "KV.IMPORT can run any command on any key, so it needs a user with +@all and ~*";
         return Err(RequestError::NoPermission(reason.into()));
     }
-    let (env, id) = (cx.env, cx.args.get(2));
+    let env = cx.env;
+    let id = cx.args.get(2);
     match cx.subcommand {
         "digest" => return digest(cx).await,
         "scan" => return scan(cx).await,
@@ -95,7 +96,8 @@ async fn for_keys<T, J: Job<Output = Vec<T>>>(
     for (index, key) in keys.from(0).enumerate() {
         by_group[env.cluster.shards.group_of(key)].push((index, Bytes::copy_from_slice(key)));
     }
-    let (mut positions, mut jobs) = (Vec::new(), Vec::new());
+    let mut positions = Vec::new();
+    let mut jobs = Vec::new();
     for (group, keys) in by_group.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
         positions.extend(keys.iter().map(|(index, _)| *index));
         jobs.push(env.coordinator.run(group, job(keys.into_iter().map(|(_, key)| key).collect())));
@@ -142,7 +144,8 @@ impl Job for DigestKeys {
 }
 
 async fn digest(cx: &mut Context<'_>) -> HandlerResult {
-    let (database, horizon) = (database_index(cx.args.get(2))?, unsigned(cx.args.get(3))? as u64);
+    let database = database_index(cx.args.get(2))?;
+    let horizon = unsigned(cx.args.get(3))? as u64;
     let fingerprints =
         for_keys(cx.env, cx.args.skip(4), |keys| DigestKeys { database, horizon, keys }).await?;
     write::array(cx.reply, fingerprints.len());
@@ -170,7 +173,8 @@ impl Job for DescribeKeys {
     type Output = (u64, Vec<(bool, usize, Bytes)>);
 
     async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
-        let (cursor, end) = (cursor_of(self.cursor)?, coordinator.cluster.shards.slots(group).end);
+        let cursor = cursor_of(self.cursor)?;
+        let end = coordinator.cluster.shards.slots(group).end;
         let page = coordinator.inspect(group, move |machine| {
             let keyspace = machine.store().databases().find(|(number, _)| *number == self.database);
             let database = machine.database(self.database, None);
@@ -187,7 +191,8 @@ impl Job for DescribeKeys {
 
 /// Unlike `SCAN`, covers all groups on every node. Each key comes with whether it has a TTL, and its size.
 async fn scan(cx: &mut Context<'_>) -> HandlerResult {
-    let (database, shards) = (database_index(cx.args.get(2))?, cx.env.cluster.shards);
+    let database = database_index(cx.args.get(2))?;
+    let shards = cx.env.cluster.shards;
     let cursor = Cursor::parse(cx.args.get(3)).filter(|cursor| cursor.slot() < HASH_SLOTS).ok_or(Syntax)?;
     let job = DescribeKeys { database, cursor: cursor.number() };
     let (next, keys) = cx.env.coordinator.run(shards.group_of_slot(cursor.slot()), job).await?;
@@ -278,10 +283,13 @@ async fn apply_in(env: Env<'_>, group: usize, id: &[u8], part: &[Bytes]) -> Hand
 
 /// For each group, the sequence numbers and encodings of its commands; and whether any of them may add data.
 fn partition(env: Env<'_>, args: Args<'_>) -> Result<(Vec<Vec<Bytes>>, bool), RequestError> {
-    let (mut parts, mut adds_data) = (vec![Vec::new(); env.cluster.replicas.groups()], false);
-    let (mut sequence, mut rest) = (unsigned(args.get(3))?, args.skip(4));
+    let mut parts = vec![Vec::new(); env.cluster.replicas.groups()];
+    let mut adds_data = false;
+    let mut sequence = unsigned(args.get(3))?;
+    let mut rest = args.skip(4);
     while !rest.is_empty() {
-        let (database, count) = (database_index(rest.get(0))?, unsigned(rest.get(1))?);
+        let database = database_index(rest.get(0))?;
+        let count = unsigned(rest.get(1))?;
         rest = rest.skip(2);
         if !(1..=rest.len()).contains(&count) {
             return Err(Syntax.into());

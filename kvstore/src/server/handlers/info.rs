@@ -69,10 +69,12 @@ impl Fields {
 }
 
 async fn info(cx: &mut Context<'_>) -> HandlerResult {
-    let (env, session, args) = (cx.env, &*cx.session, cx.args);
+    let env = cx.env;
+    let session = &*cx.session;
+    let args = cx.args;
     let asks_for = |name| args.from(1).any(|given| is(given, name));
-    let (everything, default) =
-        (asks_for("all") || asks_for("everything"), args.len() == 1 || asks_for("default"));
+    let everything = asks_for("all") || asks_for("everything");
+    let default = args.len() == 1 || asks_for("default");
     let mut out = Fields::default();
     for &section in if session.endpoints.port == Port::Data { SECTIONS } else { SENTINEL_SECTIONS } {
         if !(everything
@@ -116,7 +118,8 @@ async fn info(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 fn server(out: &mut Fields, Env { cluster, services, .. }: Env<'_>, session: &Session) {
-    let (settings, uptime) = (&cluster.settings, services.started.elapsed().as_secs());
+    let settings = &cluster.settings;
+    let uptime = services.started.elapsed().as_secs();
     let sentinel =
         cluster.directory.own_sentinel_address().filter(|_| session.endpoints.port == Port::Sentinel);
     out.add("redis_version", REDIS_VERSION);
@@ -157,8 +160,8 @@ fn clients(out: &mut Fields, services: &Services, session: &Session) {
 }
 
 fn memory(out: &mut Fields, services: &Services) {
-    let (used, resident) =
-        (services.quota.memory.tracker.used_memory(), platform::resident_bytes().unwrap_or_default());
+    let used = services.quota.memory.tracker.used_memory();
+    let resident = platform::resident_bytes().unwrap_or_default();
     out.add_size("used_memory", used);
     out.add_size("used_memory_rss", resident);
     out.add_size("used_memory_peak", services.stats.observe_memory(used));
@@ -245,7 +248,8 @@ pub(super) fn reset_stats(env: Env<'_>) {
 
 fn stats(out: &mut Fields, env: Env<'_>) {
     let Services { pubsub, stats, tracking, traffic, .. } = env.services;
-    let (tracked, last) = (tracking.counts(), traffic.recent().pop().unwrap_or_default());
+    let tracked = tracking.counts();
+    let last = traffic.recent().pop().unwrap_or_default();
     out.add("instantaneous_ops_per_sec", (last.reads + last.writes) as u64);
     counters(env).into_iter().for_each(|(name, value)| out.add(name, stats.since_reset(name, value)));
     out.add("pubsub_channels", pubsub.local.name_count(SubscriptionKind::Channel));
@@ -263,7 +267,8 @@ fn replication(out: &mut Fields, cluster: &Cluster, session: &Session) {
     // As in `ROLE`, the offset is the first group's last applied slot.
     let offset = first.map_or(0, |replica| replica.metrics().applied_index.get());
     if let Role::Replica(master) = role {
-        let (is_up, master) = (master.is_some(), master.unwrap_or_default());
+        let is_up = master.is_some();
+        let master = master.unwrap_or_default();
         out.add("master_host", master.host_and_port().0);
         out.add("master_port", master.host_and_port().1);
         out.add("master_link_status", if is_up { "up" } else { "down" });
@@ -288,12 +293,14 @@ fn replication(out: &mut Fields, cluster: &Cluster, session: &Session) {
 }
 
 fn sentinel(out: &mut Fields, cluster: &Cluster, session: &Session) {
-    let (instances, names) = (Instances::of(cluster, session.endpoints.listener), master_names(cluster));
+    let instances = Instances::of(cluster, session.endpoints.listener);
+    let names = master_names(cluster);
     out.add("sentinel_masters", if instances.is_some() { names.len() } else { 0 });
     out.add("sentinel_tilt", 0);
     let Some(Instances { master, replicas }) = instances else { return };
     let status = if master.is_down { "sdown" } else { "ok" };
-    let (address, slaves) = (master.address(), replicas.len());
+    let address = master.address();
+    let slaves = replicas.len();
     let sentinels = other_sentinels(cluster, session.endpoints).len() + 1;
     for (number, name) in names.iter().enumerate() {
         let value =
@@ -304,8 +311,11 @@ fn sentinel(out: &mut Fields, cluster: &Cluster, session: &Session) {
 
 fn command_stats(out: &mut Fields, services: &Services) {
     for (name, stats) in services.stats.commands(&services.metrics.commands) {
-        let (calls, failed, micros) = (stats.calls, stats.failed, stats.durations.sum * 1e6);
-        let (mean, rejected) = (micros / calls.max(1) as f64, stats.rejected);
+        let calls = stats.calls;
+        let failed = stats.failed;
+        let micros = stats.durations.sum * 1e6;
+        let mean = micros / calls.max(1) as f64;
+        let rejected = stats.rejected;
         let value = format!(
             "calls={calls},usec={micros:.0},usec_per_call={mean:.2},rejected_calls={rejected},failed_calls={failed}"
         );
@@ -328,7 +338,8 @@ fn latency_stats(out: &mut Fields, services: &Services) {
 async fn keyspace(out: &mut Fields, cluster: &Cluster, session: &Session) {
     let now = cluster.now().unwrap_or_default();
     let count = move |machine: &Machine| {
-        let (store, mut counts) = (machine.store(), Vec::new());
+        let store = machine.store();
+        let mut counts = Vec::new();
         for (number, keyspace) in store.databases().filter(|(_, keyspace)| !keyspace.is_empty()) {
             counts.push((
                 number,

@@ -41,8 +41,8 @@ const KEYS_PER_PAGE: &[u8] = b"4096";
 
 /// The visible groups, each with its number of keys.
 async fn key_counts(cx: &Context<'_>) -> Result<Vec<(usize, u64)>, RequestError> {
-    let (database, groups) =
-        (cx.session.database, cx.env.cluster.visible_groups(cx.session.endpoints.listener));
+    let database = cx.session.database;
+    let groups = cx.env.cluster.visible_groups(cx.session.endpoints.listener);
     let count = |group| cx.inspect(group, move |it| (group, it.database(database, None).key_count()));
     try_join_all(groups.into_iter().map(count)).await
 }
@@ -50,7 +50,8 @@ async fn key_counts(cx: &Context<'_>) -> Result<Vec<(usize, u64)>, RequestError>
 /// Fails once if the client's list of masters may lack one of the present ones. The error makes a cluster client read
 /// the topology again, instead of missing that node's keys.
 fn check_masters(cx: &mut Context<'_>) -> HandlerResult {
-    let (cluster, now) = (cx.env.cluster, Instant::now());
+    let cluster = cx.env.cluster;
+    let now = Instant::now();
     if !cluster.is_redis_cluster() {
         return Ok(());
     }
@@ -78,9 +79,11 @@ async fn dbsize(cx: &mut Context<'_>) -> HandlerResult {
 
 /// Picks a group with a probability proportional to its number of keys.
 async fn randomkey(cx: &mut Context<'_>) -> HandlerResult {
-    let (database, mut counts) = (cx.session.database, key_counts(cx).await?);
+    let database = cx.session.database;
+    let mut counts = key_counts(cx).await?;
     while let total @ 1.. = counts.iter().map(|(_, keys)| keys).sum::<u64>() {
-        let (target, mut sum) = (fastrand::u64(..total), 0);
+        let target = fastrand::u64(..total);
+        let mut sum = 0;
         let chosen = counts.iter().position(|(_, keys)| {
             sum += keys;
             target < sum
@@ -102,7 +105,8 @@ async fn page(
     cursor: Cursor,
     options: Arc<[Bytes]>,
 ) -> Result<Page, RequestError> {
-    let (database, end) = (cx.session.database, cx.env.cluster.shards.slots(group).end);
+    let database = cx.session.database;
+    let end = cx.env.cluster.shards.slots(group).end;
     // The group has moved since the scan began, or has a master that the client may not know.
     if cx.env.cluster.sharding.is_on() && cx.env.cluster.serving(group).is_none() {
         return ScanPage { database, cursor: cursor.number(), end, options: options.to_vec() }
@@ -139,7 +143,8 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
             .or_else(|| str::from_utf8(given).ok()?.parse::<u64>().ok().map(|_| Cursor::at(HASH_SLOTS - 1))),
     };
     check_masters(cx)?;
-    let (cluster, listener) = (cx.env.cluster, cx.session.endpoints.listener);
+    let cluster = cx.env.cluster;
+    let listener = cx.session.endpoints.listener;
     let visible = if cx.local.masters.is_some() {
         cluster.visible_groups(listener)
     } else {
@@ -153,7 +158,8 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     }
     let group = shards.group_of_slot(cursor.slot());
     let options = cx.args.from(2).map(Bytes::copy_from_slice).collect();
-    let (page, end) = (page(cx, group, cursor, options).await?, shards.slots(group).end);
+    let page = page(cx, group, cursor, options).await?;
+    let end = shards.slots(group).end;
     let next = if page.next == Cursor::at(end) { next_visible(end).map(Cursor::at) } else { Some(page.next) };
     write::array(cx.reply, 2);
     texts(cx.reply, &[&next.map_or(0, |next| next.shortened(cluster.version.active())).to_string()]);
@@ -164,7 +170,9 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`. Unlike `SCAN` on each master, it misses
 /// no group whose leader changes meanwhile. Any node can continue it.
 async fn cluster_scan(cx: &mut Context<'_>) -> HandlerResult {
-    let (mut slots, mut options, mut rest) = (0..HASH_SLOTS, Vec::new(), cx.args.from(2));
+    let mut slots = 0..HASH_SLOTS;
+    let mut options = Vec::new();
+    let mut rest = cx.args.from(2);
     while let Some(name) = rest.next() {
         let value = rest.next().ok_or(Syntax)?;
         if is(name, "SLOT") {
@@ -182,7 +190,8 @@ async fn cluster_scan(cx: &mut Context<'_>) -> HandlerResult {
         given => Cursor::parse(given).filter(|cursor| slots.contains(&cursor.slot())).ok_or(InvalidCursor)?,
     };
     let group = cx.env.cluster.shards.group_of_slot(cursor.slot());
-    let (database, end) = (cx.session.database, cx.env.cluster.shards.slots(group).end.min(slots.end));
+    let database = cx.session.database;
+    let end = cx.env.cluster.shards.slots(group).end.min(slots.end);
     let page = ScanPage { database, cursor: cursor.number(), end, options }.fetch(cx, group).await?;
     let next = if page.next == Cursor::at(slots.end) { 0 } else { page.next.number() };
     write::array(cx.reply, 2);
@@ -212,7 +221,8 @@ impl Job for ScanPage {
     type Output = (u64, Vec<Bytes>);
 
     async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
-        let (cursor, end) = (cursor_of(self.cursor)?, self.end.min(HASH_SLOTS));
+        let cursor = cursor_of(self.cursor)?;
+        let end = self.end.min(HASH_SLOTS);
         let page = coordinator.inspect(group, move |machine| {
             machine.database(self.database, None).scan(
                 cursor,
@@ -231,12 +241,14 @@ pub(super) fn cursor_of(number: u64) -> Result<Cursor, RequestError> {
 /// Scans all groups in parallel. A key that exists throughout is returned exactly once.
 async fn keys(cx: &mut Context<'_>) -> HandlerResult {
     check_masters(cx)?;
-    let (env, shards) = (cx.env, cx.env.cluster.shards);
+    let env = cx.env;
+    let shards = cx.env.cluster.shards;
     let options: Arc<[Bytes]> =
         [b"MATCH", cx.args.get(1), b"COUNT", KEYS_PER_PAGE].map(Bytes::copy_from_slice).into();
     let groups = env.cluster.visible_groups(cx.session.endpoints.listener).into_iter();
     let mut cursors: Vec<_> = groups.map(|group| (group, Cursor::at(shards.slots(group).start))).collect();
-    let (mut found, mut count) = (BytesMut::new(), 0);
+    let mut found = BytesMut::new();
+    let mut count = 0;
     while !cursors.is_empty() {
         let pages = cursors.iter().map(|(group, cursor)| page(cx, *group, *cursor, options.clone()));
         let pages = try_join_all(pages).await?;

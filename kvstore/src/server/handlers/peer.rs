@@ -42,7 +42,9 @@ pub(in crate::server) async fn answer(env: Env<'_>, request: Incoming) -> BytesM
 }
 
 async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> HandlerResult {
-    let (services, from, args) = (env.services, request.from, request.args());
+    let services = env.services;
+    let from = request.from;
+    let args = request.args();
     match args.get(0) {
         SUBSCRIPTIONS_REQUEST => {
             write::integer(reply, services.pubsub.remote.update(from, args.skip(1)).into());

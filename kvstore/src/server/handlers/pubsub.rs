@@ -106,7 +106,8 @@ async fn wait_and_publish(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 fn publish(cx: &mut Context<'_>) -> HandlerResult {
-    let (node, is_sharded) = (cx.env.cluster.peers.node(), cx.spec.name == "spublish");
+    let node = cx.env.cluster.peers.node();
+    let is_sharded = cx.spec.name == "spublish";
     write::count(
         cx.reply,
         cx.env.services.pubsub.publish(node.as_deref(), is_sharded, cx.args.get(1), cx.args.get(2)),
@@ -115,7 +116,9 @@ fn publish(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 fn pubsub(cx: &mut Context<'_>) -> HandlerResult {
-    let (pubsub, args, reply) = (&cx.env.services.pubsub, cx.args, &mut *cx.reply);
+    let pubsub = &cx.env.services.pubsub;
+    let args = cx.args;
+    let reply = &mut *cx.reply;
     let kind = if cx.subcommand.starts_with("shard") { Shard } else { Channel };
     match cx.subcommand {
         "channels" | "shardchannels" if args.len() > 3 => {

@@ -47,7 +47,9 @@ fn evalsha(env: Env<'_>, args: Args<'_>) -> Run {
 /// Runs a script as a read. If the group has not cached the script, it is first loaded through the log, so
 /// that the client can use `EVALSHA` afterwards.
 async fn eval_read_only(cx: &mut Context<'_>) -> HandlerResult {
-    let (coordinator, args, source) = (cx.env.coordinator, cx.args, cx.args.get(1));
+    let coordinator = cx.env.coordinator;
+    let args = cx.args;
+    let source = cx.args.get(1);
     coordinator.wait_until_ready(&op::EVAL_RO, args.len() - 1).await;
     let group = coordinator.accept(cx.caller(), &op::EVAL_RO, args)?;
     let key = op::EVAL_RO.command.keys.of(args).next().unwrap_or_default();
@@ -66,7 +68,8 @@ async fn eval_read_only(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 async fn script(cx: &mut Context<'_>) -> HandlerResult {
-    let (args, argument) = (cx.args, cx.args.get(2));
+    let args = cx.args;
+    let argument = cx.args.get(2);
     match cx.subcommand {
         "debug" if is(argument, "NO") => cx.ok(),
         "debug" if is(argument, "YES") || is(argument, "SYNC") => {

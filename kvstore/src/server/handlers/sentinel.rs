@@ -49,7 +49,10 @@ const SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 async fn sentinel(cx: &mut Context<'_>) -> HandlerResult {
-    let (cluster, args, subcommand, reply) = (cx.env.cluster, cx.args, cx.subcommand, &mut *cx.reply);
+    let cluster = cx.env.cluster;
+    let args = cx.args;
+    let subcommand = cx.subcommand;
+    let reply = &mut *cx.reply;
     if subcommand == "myid" {
         write::bulk(reply, redis_node_id(cluster.settings.node).as_bytes());
         return Ok(());
@@ -96,7 +99,8 @@ async fn sentinel(cx: &mut Context<'_>) -> HandlerResult {
 
 /// Returns once another voter leads the first group.
 async fn failover(env: Env<'_>) -> HandlerResult {
-    let (cluster, down) = (env.cluster, env.cluster.peers.down());
+    let cluster = env.cluster;
+    let down = env.cluster.peers.down();
     let led = cluster.replicas.first().and_then(|first| Some((first.group(), first.leader()?.node)));
     let (group, master) = led.ok_or_else(|| invalid!("{}", cluster.why_no_master()))?;
     let mut voters: Vec<_> =

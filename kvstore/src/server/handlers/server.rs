@@ -110,7 +110,8 @@ fn shutdown(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 fn role(cx: &mut Context<'_>) -> HandlerResult {
-    let (cluster, reply) = (cx.env.cluster, &mut *cx.reply);
+    let cluster = cx.env.cluster;
+    let reply = &mut *cx.reply;
     let applied = cluster.replicas.first().map_or(0, |replica| replica.metrics().applied_index.get());
     if cx.session.endpoints.port == Port::Sentinel {
         write::array(reply, 2);
@@ -164,7 +165,8 @@ async fn wait_for_replicas(cx: &mut Context<'_>, position: usize) -> Result<usiz
         (known_followers(&replica, slot).await, slot, replica)
     }))
     .await;
-    let (client, calls) = (Arc::clone(&cx.session.handle), &cx.env.cluster.calls);
+    let client = Arc::clone(&cx.session.handle);
+    let calls = &cx.env.cluster.calls;
     let _blocked = client.block();
     let counted =
         groups.iter_mut().map(|(count, slot, replica)| count_followers(calls, replica, *slot, count, wanted));

@@ -45,8 +45,10 @@ impl Usage {
 
 /// `KV.SLOTS [COUNT count] [GROUP n]`
 async fn slots(cx: &mut Context<'_>) -> HandlerResult {
-    let (shards, mut rest) = (cx.env.cluster.shards, cx.args.from(1));
-    let (mut count, mut groups) = (DEFAULT_COUNT, 0..cx.env.cluster.replicas.groups());
+    let shards = cx.env.cluster.shards;
+    let mut rest = cx.args.from(1);
+    let mut count = DEFAULT_COUNT;
+    let mut groups = 0..cx.env.cluster.replicas.groups();
     while let Some(option) = rest.next() {
         let value =
             rest.next().and_then(number::integer).and_then(|it| usize::try_from(it).ok()).ok_or(Syntax)?;
@@ -99,9 +101,11 @@ impl Job for MeasureSlots {
     type Output = (u64, BTreeMap<u16, Usage>);
 
     async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
-        let (cursor, end) = (cursor_of(self.cursor)?, self.end.min(HASH_SLOTS));
+        let cursor = cursor_of(self.cursor)?;
+        let end = self.end.min(HASH_SLOTS);
         let measured = coordinator.inspect(group, move |machine| {
-            let (database, mut usages) = (machine.database(0, None), BTreeMap::<u16, Usage>::new());
+            let database = machine.database(0, None);
+            let mut usages = BTreeMap::<u16, Usage>::new();
             let page = database.scan(cursor, end, [&b"COUNT"[..], KEYS_PER_PAGE])?;
             for key in page.keys {
                 let bytes = database.memory_usage(&key).unwrap_or_default() as u64;

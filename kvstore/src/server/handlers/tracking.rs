@@ -20,10 +20,15 @@ use crate::{
 
 /// `CLIENT TRACKING ON|OFF [option ...]`
 pub(super) async fn tracking(cx: &mut Context<'_>) -> HandlerResult {
-    let (services, id) = (cx.env.services, cx.session.id);
-    let (mut options, mut prefixes) = (TrackingOptions::default(), Vec::new());
-    let (mut broadcast, mut opt_in, mut opt_out) = (false, false, false);
-    let (mut rest, mut target_node) = (cx.args.from(3), None);
+    let services = cx.env.services;
+    let id = cx.session.id;
+    let mut options = TrackingOptions::default();
+    let mut prefixes = Vec::new();
+    let mut broadcast = false;
+    let mut opt_in = false;
+    let mut opt_out = false;
+    let mut rest = cx.args.from(3);
+    let mut target_node = None;
     while let Some(option) = rest.next() {
         match &option.to_ascii_uppercase()[..] {
             b"REDIRECT" => {
@@ -101,7 +106,8 @@ fn check_overlap(new: &[&[u8]], existing: &[Bytes]) -> Result<(), RequestError> 
         if let Some((other, kind)) =
             others.find(|(other, _)| prefix.starts_with(other) || other.starts_with(prefix))
         {
-            let (prefix, other) = (excerpt(prefix), excerpt(other));
+            let prefix = excerpt(prefix);
+            let other = excerpt(other);
             return Err(invalid!(
                 "Prefix '{prefix}' overlaps with {kind} prefix '{other}'. Prefixes for a single client must not overlap."
             ));

@@ -77,7 +77,8 @@ async fn watch(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 async fn add_watched_keys(cx: &mut Context<'_>) -> HandlerResult {
-    let (coordinator, database) = (cx.env.coordinator, cx.session.database);
+    let coordinator = cx.env.coordinator;
+    let database = cx.session.database;
     let group = coordinator.route(cx.caller(), Keys::ALL, cx.args, false)?;
     let transaction = &mut cx.local.transaction;
     transaction.reserve_watched(cx.args.from(1).map(<[u8]>::len).sum(), cx.args.len() - 1)?;
@@ -263,8 +264,8 @@ pub(in crate::server) fn batchable(
 }
 
 pub(in crate::server) fn encode(env: Env<'_>, session: &Session, transaction: &Transaction) -> Request {
-    let (operation, operands) =
-        (if transaction.has_writes { &op::EXEC } else { &op::EXEC_READ }, transaction.operands());
+    let operation = if transaction.has_writes { &op::EXEC } else { &op::EXEC_READ };
+    let operands = transaction.operands();
     // A change of a watched key must abort the transaction, however recent it is.
     let max_staleness = session.max_staleness.filter(|_| transaction.watched.is_empty());
     let caller = Caller { max_staleness, ..env.caller(session) };
@@ -324,9 +325,12 @@ async fn write_replies<'r>(
 }
 
 async fn run_local(cx: &mut Context<'_>, command: &[u8]) -> HandlerResult {
-    let (mut parser, mut buffer, mut reply) = (Parser::default(), command.to_vec(), BytesMut::new());
+    let mut parser = Parser::default();
+    let mut buffer = command.to_vec();
+    let mut reply = BytesMut::new();
     parser.parse(&mut buffer).map_err(|error| invalid!("{error}"))?;
-    let (env, args) = (cx.env, parser.command(0, &buffer));
+    let env = cx.env;
+    let args = parser.command(0, &buffer);
     let spec = env.table.catalog.find(args.get(0)).ok_or_else(|| invalid!("unknown queued command"))?;
     let Context { session, local, socket, .. } = cx;
     let mut inner =
@@ -336,7 +340,8 @@ async fn run_local(cx: &mut Context<'_>, command: &[u8]) -> HandlerResult {
         reply.clear();
         write::error(&mut reply, &error.to_string());
     }
-    let (failed, elapsed) = (env.services.stats.count_if_error(&reply), started.elapsed());
+    let failed = env.services.stats.count_if_error(&reply);
+    let elapsed = started.elapsed();
     env.services.metrics.commands[spec.index].count(failed, elapsed, 1);
     env.observe(cx.session, spec, args, failed, elapsed);
     cx.reply.unsplit(reply);

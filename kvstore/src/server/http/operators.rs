@@ -82,7 +82,8 @@ impl Running for Operators {
         while !cluster.residents().iter().all(|it| it.has_caught_up()) || !services.tuning.is_loaded() {
             sleep(POLL_INTERVAL).await;
         }
-        let (memory, mut is_logged) = (&services.quota.memory, false);
+        let memory = &services.quota.memory;
+        let mut is_logged = false;
         while memory.policy().evicts()
             && memory.limit().is_some_and(|limit| memory.tracker.used_memory() > limit)
         {
@@ -260,7 +261,8 @@ mod tests {
         let group = node.add_group(GroupId(0), members, Broken::default()).await.unwrap();
         let server = Arc::new(Server::new(settings(), Options::default(), vec![group.clone()]));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, operators) = (listener.local_addr().unwrap(), Arc::new(Operators(Arc::clone(&server))));
+        let address = listener.local_addr().unwrap();
+        let operators = Arc::new(Operators(Arc::clone(&server)));
         let listeners = ListenerSet::of(Listeners::from(listener));
         tokio::spawn(serve_operators(
             server.cluster.local(),
@@ -283,7 +285,8 @@ mod tests {
     }
 
     async fn fetch(address: SocketAddr, path: &str) -> String {
-        let (mut socket, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        let mut response = String::new();
         let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
         socket.write_all(request.as_bytes()).await.unwrap();
         socket.read_to_string(&mut response).await.unwrap();

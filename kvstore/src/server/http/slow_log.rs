@@ -72,7 +72,8 @@ pub(super) async fn slow_log(
     }
     others.remove(&server.cluster.settings.node);
     let fetched = join_all(others.iter().map(|node| fetch(&server, *node, &login))).await;
-    let (mut entries, mut missing) = (own_entries(&server), Vec::new());
+    let mut entries = own_entries(&server);
+    let mut missing = Vec::new();
     for (node, result) in others.iter().zip(fetched) {
         match result {
             Ok(more) => entries.extend(more),

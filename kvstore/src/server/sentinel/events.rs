@@ -112,7 +112,9 @@ mod tests {
 
     #[test]
     fn a_failover_has_the_same_events_whether_or_not_the_loss_was_seen_first() {
-        let (healthy, lost, elected) = (instances(1, &[]), instances(1, &[1]), instances(2, &[1]));
+        let healthy = instances(1, &[]);
+        let lost = instances(1, &[1]);
+        let elected = instances(2, &[1]);
         let expected = [
             "+sdown master m h 1",
             "+switch-master m h 1 h 2",

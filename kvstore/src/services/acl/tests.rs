@@ -15,7 +15,8 @@ fn user(rules: &str) -> User {
 }
 
 fn denied(user: &User, line: &str) -> Option<Denied> {
-    let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
+    let mut buffer = format!("{line}\r\n").into_bytes();
+    let mut parser = Parser::default();
     parser.parse(&mut buffer).unwrap();
     let args = parser.command(0, &buffer);
     user.check(catalog().find(args.get(0)).unwrap(), args).err()

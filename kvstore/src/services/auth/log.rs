@@ -48,8 +48,10 @@ impl Log {
     /// `client` is the connection's line in `CLIENT LIST`.
     pub(crate) fn record(&self, client: &str, reason: &'static str, object: &[u8], username: &str) {
         let client = client.trim_end().to_owned();
-        let (object, username) = (excerpt(object), excerpt(username.as_bytes()));
-        let (last_seen, updated) = (Instant::now(), SystemTime::now());
+        let object = excerpt(object);
+        let username = excerpt(username.as_bytes());
+        let last_seen = Instant::now();
+        let updated = SystemTime::now();
         let mut entries = self.lock();
         let is_repeat = |entry: &&mut Entry| {
             (entry.reason, &entry.object, &entry.username) == (reason, &object, &username)

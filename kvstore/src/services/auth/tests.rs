@@ -14,7 +14,8 @@ use crate::{
 };
 
 fn set(users: &Users, session: &mut Session) -> Result<(), RequestError> {
-    let (mut buffer, mut parser) = (b"SET a 1\r\n".to_vec(), Parser::default());
+    let mut buffer = b"SET a 1\r\n".to_vec();
+    let mut parser = Parser::default();
     parser.parse(&mut buffer).unwrap();
     users.check(session, catalog().find(b"set").unwrap(), parser.command(0, &buffer))
 }
@@ -62,8 +63,8 @@ fn protected_mode_lasts_while_the_default_user_is_privileged_without_a_password(
 
 #[test]
 fn a_connection_does_not_inherit_a_new_user_of_the_same_name() {
-    let (users, mut session) =
-        (Users::new(catalog(), &Secret::default(), false, Tuned::new(128)), local_session());
+    let users = Users::new(catalog(), &Secret::default(), false, Tuned::new(128));
+    let mut session = local_session();
     users.install(snapshot(1, "app", "id=7 on >old ~* +@all"));
     assert!(users.authenticate(&mut session, "app", b"old"));
     users.install(snapshot(2, "app", "id=7 on >rotated ~* +@all"));

@@ -70,8 +70,8 @@ mod tests {
 
     #[test]
     fn an_old_password_delays_only_itself_and_guessing_delays_its_address() {
-        let (mut throttle, [outdated, guessing, other]) =
-            (Throttle::default(), [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last])));
+        let mut throttle = Throttle::default();
+        let [outdated, guessing, other] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
         for guess in 0..100 {
             throttle.record_failure(outdated, "app", b"old");
             throttle.record_failure(guessing, "app", &[guess]);

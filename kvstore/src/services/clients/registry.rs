@@ -112,7 +112,8 @@ impl Clients {
     /// Records the size of a client's buffers. If all clients together exceed `limit`, the one with the
     /// largest buffers is disconnected. As in Redis, clients with `CLIENT NO-EVICT` do not count.
     pub(crate) fn set_buffered(&self, session: &Session, commands: usize, replies: usize, limit: usize) {
-        let (before, now) = (session.handle.set_buffered(commands, replies), commands + replies);
+        let before = session.handle.set_buffered(commands, replies);
+        let now = commands + replies;
         self.buffered_bytes.fetch_add(now, Relaxed);
         let total = self.buffered_bytes.fetch_sub(before, Relaxed) - before;
         if now <= before || total <= limit {

@@ -156,7 +156,8 @@ impl Stats {
 
     /// The statistics of the commands and subcommands that were called since the last reset.
     pub(crate) fn commands(&self, commands: &[CommandMetrics]) -> Vec<(String, CommandStats)> {
-        let (mut all, baseline) = (self.since_startup(commands), self.baseline());
+        let mut all = self.since_startup(commands);
+        let baseline = self.baseline();
         all.retain_mut(|(name, stats)| {
             if let Some(before) = baseline.commands.get(name) {
                 stats.subtract(before);

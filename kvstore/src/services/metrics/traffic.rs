@@ -61,9 +61,11 @@ impl Traffic {
     ) {
         let mut meter = Meter::new(commands, catalog.iter().map(|spec| spec.flags).collect());
         loop {
-            let (began, before) = (Instant::now(), lookups());
+            let began = Instant::now();
+            let before = lookups();
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let (elapsed, after) = (began.elapsed(), lookups());
+            let elapsed = began.elapsed();
+            let after = lookups();
             let second = meter.read(commands, elapsed);
             let [hits, misses] =
                 [0, 1].map(|at| after[at].saturating_sub(before[at]) as f64 / elapsed.as_secs_f64());
@@ -93,7 +95,8 @@ impl Meter {
 
     /// The traffic since the previous call, which was `elapsed` ago.
     fn read(&mut self, commands: &[CommandMetrics], elapsed: Duration) -> Second {
-        let (mut second, mut most_calls) = (Second::default(), 0);
+        let mut second = Second::default();
+        let mut most_calls = 0;
         for ((command, flags), earlier) in commands.iter().zip(&self.flags).zip(&mut self.durations) {
             if command.calls() == earlier.count {
                 continue;
@@ -127,7 +130,8 @@ mod tests {
             commands[1].count(false, Duration::from_millis(50), sets);
             meter.read(&commands, Duration::from_secs(2))
         };
-        let (mostly_reads, mostly_writes) = (second(20, 10), second(10, 40));
+        let mostly_reads = second(20, 10);
+        let mostly_writes = second(10, 40);
         assert_eq!([mostly_reads, mostly_writes].map(|it| (it.reads, it.writes)), [(10.0, 5.0), (5.0, 20.0)]);
         assert!((0.01..1.0).contains(&mostly_reads.p99_ms), "{mostly_reads:?}");
         assert!((20.0..200.0).contains(&mostly_writes.p99_ms), "{mostly_writes:?}");

@@ -62,7 +62,8 @@ impl Checkpoint {
     /// The inverse of [`encode`](Self::encode); `None` for anything else.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut bytes = bytes.strip_prefix(&[CHECKPOINT])?;
-        let (incarnation, millis) = (Incarnation(bytes.try_get_u64_le().ok()?), bytes.try_get_u64_le().ok()?);
+        let incarnation = Incarnation(bytes.try_get_u64_le().ok()?);
+        let millis = bytes.try_get_u64_le().ok()?;
         let mut published = Counts::default();
         for count in &mut published.0 {
             *count = bytes.try_get_u32_le().ok()?;

@@ -52,8 +52,8 @@ impl LocalSubscribers {
     ) -> Result<Option<Bytes>, RequestError> {
         let mut table = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let Table { by_name, by_client } = &mut *table;
-        let (by_name, Subscriptions { names, bytes, since }) =
-            (&mut by_name[kind as usize], by_client.entry(session.id).or_default());
+        let by_name = &mut by_name[kind as usize];
+        let Subscriptions { names, bytes, since } = by_client.entry(session.id).or_default();
         let names = &mut names[kind as usize];
         if names.contains(name) {
             return Ok(None);
@@ -109,7 +109,8 @@ impl LocalSubscribers {
     /// Disconnects the clients that may have missed a message: those that have been subscribed for at least
     /// `age`, to any pattern or to a channel that passes `is_affected`.
     pub(crate) fn disconnect(&self, age: Duration, is_affected: impl Fn(&[u8]) -> bool) {
-        let (table, mut clients) = (self.read(), 0);
+        let table = self.read();
+        let mut clients = 0;
         let is_old = |client| {
             table.by_client.get(client).and_then(|it| it.since).is_some_and(|at| at.elapsed() >= age)
         };

@@ -45,7 +45,8 @@ impl Losses {
     }
 
     pub(super) fn record_checkpoint(&mut self, from: NodeId, checkpoint: &Checkpoint) -> Loss {
-        let (sender, published) = (self.0.entry(from).or_default(), checkpoint.published);
+        let sender = self.0.entry(from).or_default();
+        let published = checkpoint.published;
         let buckets = differing(&published, &sender.received).collect();
         let is_first = sender.incarnation != Some(checkpoint.incarnation);
         *sender = Sender {

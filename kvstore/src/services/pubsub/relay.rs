@@ -71,7 +71,8 @@ impl Relay {
         if state.links.is_empty() {
             return 0;
         }
-        let (message, now) = (broadcast::encode(is_sharded, channel, payload).freeze(), Instant::now());
+        let message = broadcast::encode(is_sharded, channel, payload).freeze();
+        let now = Instant::now();
         state.published.add(channel);
         state.checkpoints_due = CHECKPOINTS_AFTER_MESSAGE;
         self.for_each_link(&mut state, |peer, link| link.push(message.clone(), now, sender(node, peer)))
@@ -92,7 +93,8 @@ impl Relay {
         }
         state.checkpoints_due = state.checkpoints_due.saturating_sub(1);
         state.checkpoint_at = Some(now);
-        let (incarnation, published) = (node.incarnation(), state.published);
+        let incarnation = node.incarnation();
+        let published = state.published;
         self.for_each_link(&mut state, |peer, link| {
             let since_drop = link.dropped_at.map(|at| now.saturating_duration_since(at));
             link.push(Checkpoint { incarnation, published, since_drop }.encode(), now, sender(node, peer))
@@ -181,7 +183,9 @@ mod tests {
 
     #[test]
     fn refused_messages_wait_and_keep_their_order() {
-        let (mut link, now, mut sent) = (Link::default(), Instant::now(), Vec::new());
+        let mut link = Link::default();
+        let now = Instant::now();
+        let mut sent = Vec::new();
         assert_eq!(link.push("a".into(), now, |_| false) + link.push("b".into(), now, |_| true), 0);
         link.flush(now + 2 * MAX_STALL, |message| {
             sent.push(message.clone());
@@ -192,7 +196,8 @@ mod tests {
 
     #[test]
     fn a_peer_that_takes_nothing_delays_publishers_only_once() {
-        let (mut link, now) = (Link::default(), Instant::now());
+        let mut link = Link::default();
+        let now = Instant::now();
         assert_eq!(link.push("a".into(), now, |_| false), 0);
         assert_eq!(link.flush(now + MAX_STALL, |_| false), 1);
         assert_eq!(link.push("b".into(), now + MAX_STALL, |_| false), 1);

@@ -74,7 +74,8 @@ impl Sharing {
 
     /// Runs a feed for every reachable peer, and drops the counts of unreachable ones. Never returns.
     pub(crate) async fn run(&self, local: &LocalSubscribers, remote: &RemoteSubscribers, calls: &Calls) {
-        let (mut feeds, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut feeds = FuturesUnordered::new();
+        let mut running = BTreeSet::new();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -113,7 +114,8 @@ impl Sharing {
 
     /// Returns only after a failure.
     async fn send_changes(&self, local: &LocalSubscribers, calls: &Calls, peer: NodeId) -> Option<()> {
-        let (mut changed, mut is_reset) = (self.changed.subscribe(), true);
+        let mut changed = self.changed.subscribe();
+        let mut is_reset = true;
         loop {
             changed.mark_unchanged();
             let (version, mut names) = {

@@ -131,7 +131,8 @@ impl Redirects {
     pub(crate) async fn run(&self, calls: &Calls) {
         // Each node is served on its own, so that a frozen node does not delay invalidations for the others.
         let forward = async {
-            let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+            let mut running = FuturesUnordered::new();
+            let mut busy = BTreeSet::new();
             loop {
                 tokio::select! {
                     biased;
@@ -249,7 +250,8 @@ mod tests {
 
     #[test]
     fn a_backlog_is_merged_and_becomes_an_invalidation_of_all_keys_when_it_is_too_large() {
-        let (redirects, node) = (Redirects::new(Arc::default()), NodeId(2));
+        let redirects = Redirects::new(Arc::default());
+        let node = NodeId(2);
         let keys =
             |keys: &[&[u8]]| Invalidation::Keys(keys.iter().copied().map(Bytes::copy_from_slice).collect());
         assert!(!redirects.send(7, keys(&[b"a"])));

@@ -86,7 +86,8 @@ impl Disk {
 
     /// The blobs of the store in `directory`, which is created if necessary.
     pub(super) fn open_blobs(&self, directory: &Path) -> io::Result<MemoryBlobs> {
-        let (mut all, file) = (lock(&self.blobs), directory.join(BLOBS_FILE));
+        let mut all = lock(&self.blobs);
+        let file = directory.join(BLOBS_FILE);
         if !file.exists() {
             fs::create_dir_all(directory)?;
             fs::write(&file, all.len().to_string())?;

@@ -31,7 +31,8 @@ impl Run {
     }
 
     fn try_write(&mut self, node: usize) -> Option<(States, [u64; 2])> {
-        let (mut client, random) = (self.cluster.client(node).ok()?, &mut self.random);
+        let mut client = self.cluster.client(node).ok()?;
+        let random = &mut self.random;
         for tag in COUNTERS {
             let [text, set] = ["text", "set"].map(|kind| format!("{{{tag}}}{kind}{}", random.u8(..4)));
             let mut writes = redis::pipe();
@@ -45,7 +46,9 @@ impl Run {
         }
         // A write that timed out earlier may still be applied.
         let mut read = || redis::pipe().get(COUNTERS[0]).get(COUNTERS[1]).query::<[u64; 2]>(&mut client).ok();
-        let (before, states, after) = (read()?, states(&self.cluster, node)?, read()?);
+        let before = read()?;
+        let states = states(&self.cluster, node)?;
+        let after = read()?;
         (before == after).then_some((states, after))
     }
 

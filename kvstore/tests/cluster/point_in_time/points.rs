@@ -19,7 +19,8 @@ fn the_manual_undoes_a_flushall() {
 
 #[test]
 fn every_type_is_restored_to_disk_after_the_cluster_version_rose() {
-    let (archive, on_disk) = (Archive::new(), ["--value-cache", "1"]);
+    let archive = Archive::new();
+    let on_disk = ["--value-cache", "1"];
     let mut old = archive.cluster(1, &["--hold-level"]);
     ask::<()>(&old, "SET early 1");
     assert_eq!(old.status(1).unwrap()["level"], 1);
@@ -163,7 +164,8 @@ fn revisions_do_not_repeat_after_a_restore() {
         ask::<u64>(cluster, "KV.REV key")
     };
     let old = archive.cluster(1, &[]);
-    let (kept, point) = (write(&old), archive.catch_up(&old));
+    let kept = write(&old);
+    let point = archive.catch_up(&old);
     let mut last = write(&old);
     for _ in 0..2 {
         let new = archive.restore(&point, &[]).unwrap();

@@ -125,7 +125,8 @@ fn a_restored_cluster_starts_its_own_history_at_the_same_url() {
 
 #[test]
 fn a_restored_cluster_starts_no_history_before_a_majority_has_the_data() {
-    let (old, archive) = (Archive::new(), Archive::new());
+    let old = Archive::new();
+    let archive = Archive::new();
     drop(old.cluster(1, &[]));
     let mut new = Cluster::new(3, &[&archive.flags()[..], &["--restore", &old.url]].concat());
     new.start_node(1);
@@ -145,8 +146,10 @@ fn a_restored_cluster_starts_no_history_before_a_majority_has_the_data() {
 
 #[test]
 fn an_encrypted_backup_is_restored_from_its_url() {
-    let (archive, old) = (Archive::new(), Cluster::start(1, &["--groups", "2"]));
-    let (key, endpoint) = (archive.path("key"), format!("{HOST}:{}", old.resp[0]));
+    let archive = Archive::new();
+    let old = Cluster::start(1, &["--groups", "2"]);
+    let key = archive.path("key");
+    let endpoint = format!("{HOST}:{}", old.resp[0]);
     fs::write(&key, "5a".repeat(32)).unwrap();
     let key = ["--archive-key-file", key.to_str().unwrap()];
     ask::<()>(&old, "SET a 1");

@@ -24,7 +24,8 @@ type Contents = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
 /// Replays the commands that were sent to the node that wrote the archives `bf358fe-{leveldb,sqlite,wal}`.
 fn expected() -> Contents {
-    let (mut contents, mut revision) = (Contents::new(), 0);
+    let mut contents = Contents::new();
+    let mut revision = 0;
     let mut set = |key: String, value: Vec<u8>| {
         revision += 1;
         contents.insert(key.into_bytes(), (value, revision));
@@ -60,7 +61,8 @@ async fn ask(group: &Group, operation: Operation, args: &[&[u8]]) -> Value {
 }
 
 async fn contents(group: &Group) -> Contents {
-    let (mut found, mut cursor) = (Contents::new(), "0".to_owned());
+    let mut found = Contents::new();
+    let mut cursor = "0".to_owned();
     while cursor != (16_384_u64 << 39).to_string() {
         let page = ask(group, op::SCAN, &[cursor.as_bytes(), b"16384", b"COUNT", b"1000"]).await;
         let Value::Array(page) = page else { panic!("{page:?}") };
@@ -68,8 +70,8 @@ async fn contents(group: &Group) -> Contents {
         cursor = next.to_string();
         for key in keys {
             let Value::Bulk(key) = key else { panic!("{key:?}") };
-            let (value, revision) =
-                (ask(group, op::GET, &[key]).await, ask(group, op::REVISION, &[key]).await);
+            let value = ask(group, op::GET, &[key]).await;
+            let revision = ask(group, op::REVISION, &[key]).await;
             let (Value::Bulk(value), Value::Integer(revision)) = (value, revision) else { panic!("{key:?}") };
             found.insert(key.to_vec(), (value.to_vec(), revision));
         }

@@ -98,7 +98,8 @@ fn blocked_and_tracking_clients_learn_of_a_move(cluster: &Cluster) -> usize {
     let mut client = Follower::new(cluster, 1);
     client.say("SET {queue}cached 1");
     let node = client.node(cluster);
-    let (mut blocked, mut tracking) = (connect(cluster, node), connect(cluster, node));
+    let mut blocked = connect(cluster, node);
+    let mut tracking = connect(cluster, node);
     blocked.send(&[wire::command("BLPOP {queue} 0")]);
     for line in ["HELLO 3", "CLIENT TRACKING ON", "GET {queue}cached"] {
         assert!(!tracking.ask(wire::command(line)).is_error());

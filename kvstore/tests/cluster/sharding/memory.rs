@@ -19,7 +19,8 @@ fn used(cluster: &Cluster, node: usize) -> u64 {
 #[test]
 fn the_cluster_holds_more_than_one_node_and_evicts_or_rejects_at_each_nodes_limit() {
     let cluster = sharded::start(&["--max-memory", "2mb"]);
-    let (mut client, value) = (Follower::new(&cluster, 1), "v".repeat(8_000));
+    let mut client = Follower::new(&cluster, 1);
+    let value = "v".repeat(8_000);
     let mut write = |key: usize| client.say(&format!("SET key-{key} {value}"));
     let stored = (0..600).filter(|key| write(*key) == "+OK").count();
     assert!(stored * value.len() > LIMIT as usize && stored < 600, "{stored} keys were accepted");

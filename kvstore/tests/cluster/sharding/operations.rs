@@ -117,7 +117,9 @@ fn a_node_in_maintenance_leads_nothing_and_is_replaced_only_afterwards() {
 fn a_tenant_that_fills_its_nodes_is_shown_and_left_alone_there() {
     let mut cluster = three_nodes(&["--max-memory", "4mb"]);
     let group_of = |key: &str| Shards::new(GROUPS as u16).group_of(key.as_bytes());
-    let (mut client, value, hot) = (Follower::new(&cluster, 1), "v".repeat(50_000), group_of("tenant7"));
+    let mut client = Follower::new(&cluster, 1);
+    let value = "v".repeat(50_000);
+    let hot = group_of("tenant7");
     assert!(
         hot > 0
             && (0..200).any(|key| client.say(&format!("SET {{tenant7}}{key} {value}")).starts_with("-OOM"))
@@ -142,7 +144,8 @@ fn a_tenant_that_fills_its_nodes_is_shown_and_left_alone_there() {
 fn a_full_cache_replaces_a_lost_node_by_evicting() {
     let more = ["--max-memory", "2mb", "--max-memory-policy", "allkeys-lru", "--replace-after", "4s"];
     let mut cluster = sharded::start(&more);
-    let (mut client, value) = (Follower::new(&cluster, 1), "v".repeat(8_000));
+    let mut client = Follower::new(&cluster, 1);
+    let value = "v".repeat(8_000);
     (0..800).for_each(|key| assert_eq!(client.say(&format!("SET key-{key} {value}")), "+OK"));
     cluster.kill(5);
     settle(&cluster, &[1, 2, 3, 4]);

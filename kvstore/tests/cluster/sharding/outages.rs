@@ -10,7 +10,8 @@ fn a_group_serves_its_last_known_users_after_a_restart_while_the_first_group_has
     let mut cluster = sharded::start(&[]);
     let (group, voters) = voters(&cluster, 1).unwrap().pop_last().unwrap();
     let is_in_group = |key: &String| Shards::new(GROUPS as u16).group_of(key.as_bytes()) == group;
-    let (key, survivors) = ((0..1_000).map(|key| key.to_string()).find(is_in_group).unwrap(), &voters[1..]);
+    let key = (0..1_000).map(|key| key.to_string()).find(is_in_group).unwrap();
+    let survivors = &voters[1..];
     assert_eq!(connect(&cluster, 1).say("CONFIG SET requirepass secret"), "+OK");
     (1..=5)
         .filter(|node| !survivors.contains(node))

@@ -132,7 +132,8 @@ pub(super) fn fill(cluster: &Cluster, keys: usize) {
 
 /// All keys in order, by `CLUSTERSCAN`, with each page from another of `nodes`.
 pub(super) fn all_keys(cluster: &Cluster, nodes: &[usize]) -> Vec<String> {
-    let (mut cursor, mut keys) = (String::from("0"), Vec::new());
+    let mut cursor = String::from("0");
+    let mut keys = Vec::new();
     for node in nodes.iter().cycle() {
         let page =
             Follower::new(cluster, *node).ask(&wire::command(&format!("CLUSTERSCAN {cursor} COUNT 50")));

@@ -24,7 +24,8 @@ const TRIMMED: [&str; 2] = ["--snapshot-entries=10", "--snapshot-tail=0"];
 
 /// Standard output, or standard error after a failure.
 fn kvstore(words: &[&str]) -> Result<String, String> {
-    let (output, text) = (run(words), |bytes| String::from_utf8(bytes).unwrap());
+    let output = run(words);
+    let text = |bytes| String::from_utf8(bytes).unwrap();
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
@@ -126,7 +127,8 @@ fn a_new_leader_uploads_what_the_old_one_could_not_and_an_idle_cluster_does_not_
     write(&cluster, new, 60..70);
     redis::cmd("EXPIRE").arg("key-0").arg(3_600).exec(&mut cluster.connect(new)).unwrap();
     s3.bucket().hangs = false;
-    let (slot, group) = (archived(&cluster, new), listed(&s3));
+    let slot = archived(&cluster, new);
+    let group = listed(&s3);
     assert!(slot.as_u64() > Some(70) && group["ranges"][0]["last"].as_u64() >= slot.as_u64(), "{group}");
     assert_eq!((&group["gaps"], s3.bucket().overwritten.len()), (&json!([]), 0));
     eventually("50 intervals without a request", || {
@@ -156,7 +158,8 @@ fn a_long_outage_raises_an_alarm_bounds_the_log_and_leaves_a_recorded_gap() {
         (first > Some(70)).then_some(()).ok_or(first)
     });
     s3.bucket().fails = false;
-    let (slot, group) = (archived(&cluster, 1), listed(&s3));
+    let slot = archived(&cluster, 1);
+    let group = listed(&s3);
     assert_eq!(
         (&group["gaps"][0]["is_recorded"], &group["ranges"][1]["last"]),
         (&json!(true), &slot),
@@ -244,7 +247,8 @@ fn retention_deletes_only_behind_an_intact_base() {
     let before = bases();
     let needed = before.iter().nth_back(1).unwrap();
     let file = needed.file.clone();
-    let (content, modified) = (fs::read(&file).unwrap(), fs::metadata(&file).unwrap().modified().unwrap());
+    let content = fs::read(&file).unwrap();
+    let modified = fs::metadata(&file).unwrap().modified().unwrap();
     let replace = |content: &[u8]| {
         fs::write(&file, content).and_then(|()| fs::File::open(&file)?.set_modified(modified))
     };
@@ -264,7 +268,8 @@ fn retention_deletes_only_behind_an_intact_base() {
 
 #[test]
 fn a_node_with_a_wrong_key_uploads_nothing_and_keys_can_be_rotated() {
-    let (s3, file) = (S3::start(), tempfile::NamedTempFile::new().unwrap());
+    let s3 = S3::start();
+    let file = tempfile::NamedTempFile::new().unwrap();
     let flags = s3.with(&["--archive", URL, FAST, "--archive-key-file", file.path().to_str().unwrap()]);
     let [old, new] = ["1", "2"].map(|digit| digit.repeat(64) + "\n");
     fs::write(&file, &old).unwrap();
@@ -293,7 +298,8 @@ fn neither_a_rolled_back_disk_nor_a_second_bootstrap_writes_into_the_history() {
     let mut cluster = Cluster::start(1, &s3.with(&["--archive", URL, FAST]));
     archived(&cluster, 1);
     cluster.kill(1);
-    let (data, image) = (cluster.data_dir(1), cluster.directory.path().join("image"));
+    let data = cluster.data_dir(1);
+    let image = cluster.directory.path().join("image");
     assert!(std::process::Command::new("cp").arg("-a").args([&data, &image]).status().unwrap().success());
     cluster.start_node(1);
     write(&cluster, 1, 0..10);
@@ -317,9 +323,12 @@ fn neither_a_rolled_back_disk_nor_a_second_bootstrap_writes_into_the_history() {
 
 #[test]
 fn a_backup_is_saved_to_a_url_and_verified_there() {
-    let (s3, cluster, key) = (S3::start(), Cluster::start(1, &[]), tempfile::NamedTempFile::new().unwrap());
+    let s3 = S3::start();
+    let cluster = Cluster::start(1, &[]);
+    let key = tempfile::NamedTempFile::new().unwrap();
     fs::write(&key, "1".repeat(64)).unwrap();
-    let (key, endpoint) = (format!("--archive-key-file={}", key.path().display()), endpoint(&cluster));
+    let key = format!("--archive-key-file={}", key.path().display());
+    let endpoint = endpoint(&cluster);
     write(&cluster, 1, 0..3);
     let saved = kvstore(&["backup", "save", &file_url(cluster.directory.path()), &endpoint, &key]).unwrap();
     let url = saved.strip_prefix("saved ").unwrap().split(": ").next().unwrap();
@@ -330,7 +339,8 @@ fn a_backup_is_saved_to_a_url_and_verified_there() {
     for number in 0..11 {
         redis::cmd("SET").arg(number).arg("x".repeat(1 << 20)).exec(&mut cluster.connect(1)).unwrap();
     }
-    let (save, verify) = (s3.with(&["backup", "save", URL, &endpoint]), s3.with(&["backup", "verify", URL]));
+    let save = s3.with(&["backup", "save", URL, &endpoint]);
+    let verify = s3.with(&["backup", "verify", URL]);
     assert!(kvstore(&verify).unwrap_err().contains("no such object"));
     kvstore(&save).unwrap();
     assert!(

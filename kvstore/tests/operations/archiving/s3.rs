@@ -54,9 +54,10 @@ pub(super) struct S3 {
 
 impl S3 {
     pub(super) fn start() -> Self {
-        let (bucket, listener) = (Arc::default(), TcpListener::bind("127.0.0.1:0").unwrap());
-        let (endpoint, secret) =
-            (format!("http://{}", listener.local_addr().unwrap()), NamedTempFile::new().unwrap());
+        let bucket = Arc::default();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let secret = NamedTempFile::new().unwrap();
         std::fs::write(&secret, SECRET).unwrap();
         listener.set_nonblocking(true).unwrap();
         let routes =
@@ -115,8 +116,8 @@ async fn answer(
     let start = headers
         .get("range")
         .map_or(0, |it| it.to_str().unwrap()[6..].split('-').next().unwrap().parse().unwrap());
-    let (length, range) =
-        ((body.len() - start).to_string(), format!("bytes {start}-{}/{}", body.len() - 1, body.len()));
+    let length = (body.len() - start).to_string();
+    let range = format!("bytes {start}-{}/{}", body.len() - 1, body.len());
     let status = if headers.contains_key("range") { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let part = stream::iter([Ok::<_, Infallible>(body.slice(start..body.len().min(start + limit)))]);
     let flushed = stream::once(tokio::time::sleep(Duration::from_millis(5))).map(|()| Ok(Bytes::new()));
@@ -154,10 +155,13 @@ impl Bucket {
     }
 
     fn list(&self, query: &Parameters) -> String {
-        let (prefix, mut directories, mut items) = (&query["prefix"], BTreeSet::new(), String::new());
+        let prefix = &query["prefix"];
+        let mut directories = BTreeSet::new();
+        let mut items = String::new();
         for (key, content) in self.objects.iter().filter(|(key, _)| Some(*key) > query.get("start-after")) {
             let Some(rest) = key.strip_prefix(prefix) else { continue };
-            let (size, time) = (content.len(), "<LastModified>2026-01-01T00:00:00Z</LastModified>");
+            let size = content.len();
+            let time = "<LastModified>2026-01-01T00:00:00Z</LastModified>";
             match rest.split_once('/').filter(|_| query.contains_key("delimiter")) {
                 Some((name, _)) if !directories.insert(name) => Ok(()),
                 Some((name, _)) => {

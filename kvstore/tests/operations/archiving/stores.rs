@@ -45,7 +45,8 @@ fn a_restore_needs_only_the_archives_prefix_and_rides_out_throttling_and_broken_
 
 #[test]
 fn a_backup_with_the_name_of_an_archive_is_not_taken_for_it() {
-    let (s3, mut cluster) = (S3::start(), Cluster::start(1, &[]));
+    let s3 = S3::start();
+    let mut cluster = Cluster::start(1, &[]);
     kvstore(&s3.with(&["backup", "save", URL, &endpoint(&cluster)])).unwrap();
     cluster.restart_with(1, &s3.with(&["--archive", URL, FAST]));
     write(&cluster, 1, 0..3);
@@ -102,7 +103,8 @@ fn retention_works_without_bulk_deletion_and_ignores_a_likely_typo() {
         write(&cluster, 1, 0..1);
         (cluster.log(1).matches("archived a base").count() >= 4).then_some(()).ok_or(())
     });
-    let (log, first) = (cluster.log(1), listed(&s3)["bases"][0].as_u64());
+    let log = cluster.log(1);
+    let first = listed(&s3)["bases"][0].as_u64();
     assert!(log.contains("is ambiguous, so nothing is deleted") && !log.contains("deleted expired"), "{log}");
     cluster.restart_with(1, &flags("--archive-retention=1ms"));
     eventually("the deletion", || cluster.log(1).contains("deleted expired").then_some(()).ok_or(()));

@@ -22,7 +22,8 @@ fn transfer(cluster: &Cluster, arguments: &[&str]) {
 #[test]
 fn a_group_whose_leader_does_not_archive_fails_status_and_verify() {
     let directory = tempfile::tempdir().unwrap();
-    let (url, common) = (file_url(directory.path()), ["--groups=2", "--balance-leaders=false"]);
+    let url = file_url(directory.path());
+    let common = ["--groups=2", "--balance-leaders=false"];
     let mut cluster = Cluster::start(3, &[&common[..], &["--archive", &url, FAST]].concat());
     let verify = || run(&["archive", "verify", &url, "--to", "latest"]);
     eventually("both bases", || verify().status.success().then_some(()).ok_or(()));

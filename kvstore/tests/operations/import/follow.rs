@@ -65,7 +65,8 @@ impl Import {
     #[track_caller]
     pub(super) fn assert_exit(mut self, code: i32, message: &str) {
         self.wait_for(message);
-        let (status, log) = (wait_for_end(&mut self.process), self.log());
+        let status = wait_for_end(&mut self.process);
+        let log = self.log();
         assert!(status.code() == Some(code), "{status}: {log}");
     }
 }
@@ -162,7 +163,8 @@ fn assert_same(copy: Contents, original: Contents) {
         });
         keys.collect::<BTreeSet<_>>()
     };
-    let (copy, original) = (comparable(copy), comparable(original));
+    let copy = comparable(copy);
+    let original = comparable(original);
     assert!(original.len() > 10, "{original:?}");
     let extra: Vec<_> = copy.difference(&original).collect();
     let missing: Vec<_> = original.difference(&copy).collect();
@@ -188,7 +190,8 @@ fn the_migration_guide_works_as_written_under_write_load() {
     if !has_redis() || !has_tool("redis-cli") {
         return;
     }
-    let (cluster, redis) = (Cluster::start(3, &[]), Redis::start("user shop on >secret ~shop:* +@all"));
+    let cluster = Cluster::start(3, &[]);
+    let redis = Redis::start("user shop on >secret ~shop:* +@all");
     redis.run(EVERY_TYPE);
     let run = |commands: String| {
         let commands = commands
@@ -234,7 +237,8 @@ fn no_write_is_lost_or_repeated_when_the_link_drops_and_the_leader_dies() {
     if !has_redis() {
         return;
     }
-    let (mut cluster, redis) = (Cluster::start(3, &["--groups", "2"]), Redis::start("repl-diskless-sync no"));
+    let mut cluster = Cluster::start(3, &["--groups", "2"]);
+    let redis = Redis::start("repl-diskless-sync no");
     redis.run("SET flushed v; SELECT 4; SET flushed v");
     let import = Import::in_sync(&cluster, &redis.url());
     redis.run("FLUSHALL; SELECT 8; SET swapped v; SWAPDB 8 9");
@@ -263,7 +267,8 @@ fn a_ttl_that_runs_out_before_its_extension_arrives_does_not_lose_the_key() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     redis.run(EVERY_TYPE);
     let import = Import::in_sync(&cluster, &redis.url());
     import.signal("-STOP");
@@ -286,7 +291,8 @@ fn the_cutover_fails_if_another_import_has_taken_over_the_target() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     redis.run("SET a 1");
     let import = Import::start_with(&cluster, &redis.url(), &["--no-verify"]);
     import.wait_for("in sync");
@@ -301,7 +307,8 @@ fn other_writers_are_rejected_and_a_difference_fails_the_cutover() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     // A replica's own writes are in its snapshots, but not in the stream that it passes on.
     redis.run("SET counter 2");
     let replica = redis.replica();
@@ -319,7 +326,8 @@ fn a_result_that_depends_on_the_server_is_compared_even_with_no_verify() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     let import = Import::start_with(&cluster, &redis.url(), &["--no-verify"]);
     import.wait_for("in sync");
     redis.run("GEOADD {a}1 1 1 a; GEOSEARCHSTORE {a}2 {a}1 FROMLONLAT 1 1 BYRADIUS 9 km COUNT 1 ANY");
@@ -332,7 +340,8 @@ fn a_replica_is_followed_until_it_has_all_writes_of_its_primary() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     redis.run(EVERY_TYPE);
     let replica = redis.replica();
     let import = Import::in_sync(&cluster, &replica.url());
@@ -350,7 +359,8 @@ fn the_cutover_fails_after_a_replica_was_promoted() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     let replica = redis.replica();
     let import = Import::in_sync(&cluster, &redis.url());
     replica.run("REPLICAOF NO ONE; SET order paid");
@@ -363,7 +373,8 @@ fn the_cutover_succeeds_only_after_sentinel_has_stopped_monitoring() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     let sentinel = Redis::start(&format!("sentinel monitor app 127.0.0.1 {} 1", redis.port));
     let start = || {
         let import = Import::start(&cluster, &redis.url());
@@ -385,7 +396,8 @@ fn the_import_does_not_satisfy_wait_and_warns_of_min_replicas() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start("min-replicas-to-write 1"));
+    let cluster = cluster();
+    let redis = Redis::start("min-replicas-to-write 1");
     let import = Import::in_sync(&cluster, &redis.url());
     import.wait_for("min-replicas-to-write");
     let mut client = redis.connect();
@@ -411,7 +423,8 @@ fn a_cache_that_is_larger_than_the_target_is_followed_without_partial_values() {
     append(400);
     import.signal("-TERM");
     import.assert_exit(0, "warning: evicted");
-    let (copy, original) = (contents(&cluster), redis.contents());
+    let copy = contents(&cluster);
+    let original = redis.contents();
     assert!(copy.len() > 50 && copy.len() < 300, "{} keys", copy.len());
     assert!(copy.iter().all(|(key, value)| original.get(key) == Some(value)));
 }
@@ -421,7 +434,8 @@ fn function_libraries_are_followed() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     ["kept", "deleted"].iter().for_each(|name| redis.load_library(name));
     let import = Import::in_sync(&cluster, &redis.url());
     redis.load_library("added");
@@ -436,7 +450,8 @@ fn an_import_that_cannot_be_complete_fails_and_says_why() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start("databases 32\nrepl-backlog-size 16kb"));
+    let cluster = cluster();
+    let redis = Redis::start("databases 32\nrepl-backlog-size 16kb");
     for (config, message) in
         [("rename-command PSYNC \"\"", "forbids replication"), ("requirepass secret", "requires a password")]
     {
@@ -458,7 +473,8 @@ fn an_import_that_cannot_be_complete_fails_and_says_why() {
     }
 
     flush(&cluster);
-    let (_load, import) = (Load::start(&redis), Import::in_sync(&cluster, &redis.url()));
+    let _load = Load::start(&redis);
+    let import = Import::in_sync(&cluster, &redis.url());
     import.signal("-TERM");
     import.wait_for("cutting over");
     import.signal("-TERM");
@@ -471,7 +487,8 @@ fn all_shards_of_a_redis_cluster_are_followed_unless_one_is_flushed() {
     if !has_redis() {
         return;
     }
-    let (cluster, shards) = (cluster(), redis_cluster());
+    let cluster = cluster();
+    let shards = redis_cluster();
     let import = Import::in_sync(&cluster, &shards[0].url());
     for (shard, key) in shards.iter().zip(["b", "c", "a"]) {
         shard.run(&format!("INCR {key}; INCR {key}; EXPIRE {key} 10000"));
@@ -525,7 +542,8 @@ fn the_newest_commands_of_redis_and_valkey_are_followed() {
         if !has_tool(program) {
             continue;
         }
-        let (cluster, source) = (Cluster::start(1, &[]), Redis::of(program, ""));
+        let cluster = Cluster::start(1, &[]);
+        let source = Redis::of(program, "");
         let import = Import::in_sync(&cluster, &source.url());
         commands.split("; ").for_each(|command| source.run(command));
         import.signal("-TERM");

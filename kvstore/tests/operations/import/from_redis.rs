@@ -35,7 +35,8 @@ impl Redis {
     }
 
     pub(super) fn of(program: &str, config: &str) -> Self {
-        let (port, directory) = (free_ports(1)[0], tempfile::tempdir().expect("a directory"));
+        let port = free_ports(1)[0];
+        let directory = tempfile::tempdir().expect("a directory");
         let defaults = format!("bind 127.0.0.1\nport {port}\nsave \"\"\nrepl-diskless-sync-delay 0");
         fs::write(directory.path().join("redis.conf"), format!("{defaults}\n{config}")).expect("a file");
         let mut command = Command::new(program);
@@ -93,7 +94,8 @@ impl Redis {
         }
         let find =
             |part| files.iter().find(|file| file.to_string_lossy().contains(part)).expect(part).clone();
-        let (base, incremental) = (find(".base."), find(".incr."));
+        let base = find(".base.");
+        let incremental = find(".incr.");
         (copy, base, incremental)
     }
 }
@@ -164,7 +166,8 @@ fn an_aof_yields_the_libraries_that_remain_at_its_end() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start("appendonly yes\nappendfsync always"));
+    let cluster = cluster();
+    let redis = Redis::start("appendonly yes\nappendfsync always");
     ["kept", "deleted"].iter().for_each(|name| redis.load_library(name));
     redis.run("BGREWRITEAOF");
     redis.wait_for(&["INFO", "persistence"], "aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0");
@@ -179,7 +182,8 @@ fn a_dry_run_counts_keys_without_writing_them() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     redis.run(EVERY_TYPE);
     let output = kvstore(&cluster, &["import", "--dry-run", &redis.url()]);
     assert!(
@@ -195,7 +199,8 @@ fn a_dry_run_finds_what_the_cluster_cannot_store() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     redis.run("SETRANGE large 3000000 x; SET small v");
     let check = |flags: &[&str], code, message| {
         assert_exit(
@@ -221,7 +226,8 @@ fn a_comparison_names_every_kind_of_difference() {
     if !has_redis() {
         return;
     }
-    let (cluster, redis) = (cluster(), Redis::start(""));
+    let cluster = cluster();
+    let redis = Redis::start("");
     redis.run(&format!("{EVERY_TYPE}; SELECT 0; PFADD visitors a b c; SETRANGE long 1500000 x"));
     redis.load_library("shop");
     let run = |flags: &[&str]| kvstore(&cluster, &[&["import", &redis.url()], flags].concat());
@@ -253,7 +259,8 @@ fn a_comparison_names_every_kind_of_difference() {
 
 #[test]
 fn an_aof_with_a_result_that_depends_on_the_server_is_rejected() {
-    let (cluster, mut aof) = (cluster(), redis::pipe());
+    let cluster = cluster();
+    let mut aof = redis::pipe();
     for command in ["GEOADD {a}1 1 1 a", "GEOSEARCHSTORE {a}2 {a}1 FROMLONLAT 1 1 BYRADIUS 9 km COUNT 1 ANY"]
     {
         aof.add_command(redis::Cmd::new().arg(command.split(' ').collect::<Vec<_>>()).clone());
@@ -295,9 +302,11 @@ fn all_shards_of_a_cluster_are_imported_and_missing_slots_are_named() {
     if !has_redis() {
         return;
     }
-    let (cluster, mut shards) = (cluster(), redis_cluster());
+    let cluster = cluster();
+    let mut shards = redis_cluster();
     let union = |shards: &[Redis]| shards.iter().flat_map(|shard| contents_of(shard.connect(), 1)).collect();
-    let (seed, all) = (shards[0].url(), union(&shards));
+    let seed = shards[0].url();
+    let all = union(&shards);
     check(&cluster, &seed, 0, "imported 300 keys", &all);
 
     let id: String = redis::cmd("CLUSTER").arg("MYID").query(&mut shards[0].connect()).expect("an id");
@@ -336,7 +345,8 @@ fn an_aof_is_imported_whole_as_a_directory_or_a_single_file() {
     let cluster = cluster();
     for config in ["aof-use-rdb-preamble yes", "aof-use-rdb-preamble no\naof-timestamp-enabled yes"] {
         let (redis, _) = redis_with_aof(config);
-        let ((directory, base, incremental), expected) = (redis.copy_aof(), redis.contents());
+        let (directory, base, incremental) = redis.copy_aof();
+        let expected = redis.contents();
         check(&cluster, &directory, 0, "imported 13 keys", &expected);
         check(&cluster, &base, 0, "all parts", &expected);
 
@@ -352,7 +362,8 @@ fn an_incomplete_aof_fails_and_says_what_is_missing() {
     if !has_redis() {
         return;
     }
-    let (cluster, (redis, in_base)) = (cluster(), redis_with_aof(""));
+    let cluster = cluster();
+    let (redis, in_base) = redis_with_aof("");
     let before_transaction = redis.contents();
     redis.run("MULTI; SET first v; SET second v; EXEC");
     let (directory, base, incremental) = redis.copy_aof();

@@ -143,7 +143,8 @@ fn sentinel_and_wait_report_the_replicas(cluster: &Cluster) {
 }
 
 fn settings_and_pauses_take_effect(cluster: &Cluster) {
-    let (mut client, mut other) = (cluster.connect(1), cluster.connect(1));
+    let mut client = cluster.connect(1);
+    let mut other = cluster.connect(1);
     let set = |client: &mut Connection, name: &str, value: &str| {
         cmd("CONFIG").arg("SET").arg(name).arg(value).query::<()>(client).map_err(|error| error.to_string())
     };

@@ -5,7 +5,9 @@ use super::*;
 /// Scans all keys, requesting each page from a different node.
 fn scan(cluster: &Cluster, count: usize) -> Vec<String> {
     let mut clients: Vec<Connection> = (1..=3).map(|node| cluster.connect(node)).collect();
-    let (mut cursor, mut found, mut turn) = (0_u64, Vec::new(), 0);
+    let mut cursor = 0_u64;
+    let mut found = Vec::new();
+    let mut turn = 0;
     loop {
         let page: (u64, Vec<String>) =
             cmd("SCAN").arg(cursor).arg("COUNT").arg(count).query(&mut clients[turn % 3]).unwrap();

@@ -76,7 +76,8 @@ fn key_specs(entry: &Reply) -> Vec<String> {
 
 /// One line for each difference.
 pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String> {
-    let (their_entries, our_entries) = (entries(theirs), entries(ours));
+    let their_entries = entries(theirs);
+    let our_entries = entries(ours);
     let is_7_4 = their_entries.contains_key("hexpire");
     let mut found = Vec::new();
     let mut calls: Vec<String> = CALLS.split(", ").flat_map(expand).collect();

@@ -166,7 +166,8 @@ impl Comparison {
         self.ours.send(&sent);
         let mut are_equal = true;
         for (at, command) in pipeline.iter().enumerate() {
-            let (mut theirs, mut ours) = (self.theirs.reply(), self.ours.reply());
+            let mut theirs = self.theirs.reply();
+            let mut ours = self.ours.reply();
             if self.mode == Mode::Scripted {
                 [&mut theirs, &mut ours].into_iter().for_each(same::sort_maps);
             }
@@ -217,7 +218,8 @@ impl Comparison {
 
     fn have_same_database(&mut self, pipeline: &[Command]) -> bool {
         let all = command("KEYS *");
-        let (theirs, ours) = (self.theirs.ask(all.clone()), self.ours.ask(all.clone()));
+        let theirs = self.theirs.ask(all.clone());
+        let ours = self.ours.ask(all.clone());
         if !same::are_equivalent(&all, &[], &theirs, &ours) {
             self.note(&all, pipeline, theirs, ours);
             return false;
@@ -236,7 +238,8 @@ impl Comparison {
         self.ours.send(&questions);
         let mut are_equal = true;
         for question in questions {
-            let (theirs, ours) = (self.theirs.reply(), self.ours.reply());
+            let theirs = self.theirs.reply();
+            let ours = self.ours.reply();
             if !same::are_equivalent(&question, &[], &theirs, &ours) {
                 are_equal = false;
                 self.note(&question, pipeline, theirs, ours);

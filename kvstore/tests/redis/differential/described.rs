@@ -102,7 +102,8 @@ pub(crate) fn differences(theirs: &mut Client, ours: &mut Client) -> Vec<String>
     if theirs.ask(command("COMMAND INFO nope")) != ours.ask(command("COMMAND INFO nope")) {
         found.push("COMMAND INFO returns a different null for an unknown command".to_owned());
     }
-    let (theirs, ours) = (of(theirs), of(ours));
+    let theirs = of(theirs);
+    let ours = of(ours);
     for (name, properties) in &theirs {
         let container = name.split('|').next().unwrap_or_default();
         let Some(own) = ours.get(name) else {

@@ -17,7 +17,8 @@ pub(crate) struct Watched {
 
 impl Watched {
     pub(crate) fn new(connect: impl Fn() -> Client) -> Self {
-        let (mut client, mut subscriber) = (connect(), connect());
+        let mut client = connect();
+        let mut subscriber = connect();
         assert!(!client.ask(command("CONFIG SET notify-keyspace-events EAn")).is_error());
         subscriber.ask(command("PSUBSCRIBE __keyevent@*"));
         Self { client, subscriber }
@@ -45,7 +46,8 @@ impl Watched {
 
 /// The shortest example for each command whose events differ.
 pub(crate) fn differences(mut servers: [Watched; 2], seed: u64, count: u64) -> Vec<String> {
-    let (mut random, mut found) = (Random::new(seed), BTreeMap::new());
+    let mut random = Random::new(seed);
+    let mut found = BTreeMap::new();
     let is_recent = servers[0].client.knows("HEXPIRE");
     let is_redis_8 = servers[0].client.knows("DIGEST");
     for _ in 0..count {

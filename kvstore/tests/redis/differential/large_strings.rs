@@ -9,7 +9,8 @@ use kvstore_testkit::{
 fn compare(commands: impl IntoIterator<Item = Command>) {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+    let mut theirs = Client::of_redis(redis.connect());
+    let mut ours = Client::of_node(cluster.resp[0]);
     for (number, words) in commands.into_iter().enumerate() {
         let shown = words.iter().take(6).map(|word| word[..word.len().min(20)].escape_ascii().to_string());
         let shown = shown.collect::<Vec<_>>().join(" ");
@@ -23,7 +24,8 @@ fn compare(commands: impl IntoIterator<Item = Command>) {
         theirs.send(&sent);
         ours.send(&sent);
         for _ in &sent {
-            let (theirs, ours) = (theirs.reply(), ours.reply());
+            let theirs = theirs.reply();
+            let ours = ours.reply();
             assert!(
                 theirs == ours,
                 "command {number}, {shown}:\n{:.200}\n{:.200}",
@@ -42,8 +44,10 @@ fn random_commands_on_long_strings_get_the_same_replies_as_in_redis() {
         let [key, other] = [(); 2].map(|()| random.choice(["a", "b", "c"]).expect("a key"));
         // Offsets are close together, so that commands touch overlapping bytes.
         let at = random.choice([0, 16_300, 129_000, 1 << 20]).expect("an offset") + random.usize(..200);
-        let (bit, len) = (at * 8 + random.usize(..8), random.choice([1, 70, 9_000]).expect("a length"));
-        let (flag, operation) = (random.u8(..2), random.choice(["AND", "OR", "XOR"]).expect("an operation"));
+        let bit = at * 8 + random.usize(..8);
+        let len = random.choice([1, 70, 9_000]).expect("a length");
+        let flag = random.u8(..2);
+        let operation = random.choice(["AND", "OR", "XOR"]).expect("an operation");
         let line = match random.u8(..40) {
             0 => format!("DEL {key}"),
             1 => format!("BITOP {operation} {key} {key} {other}"),

@@ -99,7 +99,8 @@ fn every_change_invalidates_tracked_keys() {
 fn commands_are_described_as_redis_describes_them() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+    let mut theirs = Client::of_redis(redis.connect());
+    let mut ours = Client::of_node(cluster.resp[0]);
     let found = described::differences(&mut theirs, &mut ours);
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
@@ -109,7 +110,8 @@ fn commands_are_described_as_redis_describes_them() {
 fn acl_rules_allow_what_they_allow_in_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+    let mut theirs = Client::of_redis(redis.connect());
+    let mut ours = Client::of_node(cluster.resp[0]);
     let found = acl::differences(&mut theirs, &mut ours);
     assert!(found.is_empty(), "{} differences:\n{}", found.len(), found[..found.len().min(50)].join("\n"));
 }

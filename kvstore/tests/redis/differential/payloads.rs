@@ -65,7 +65,8 @@ fn copy_key(from: &mut Client, to: &mut Client, key: &[u8]) {
 fn dump_payloads_round_trip_with_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+    let mut theirs = Client::of_redis(redis.connect());
+    let mut ours = Client::of_node(cluster.resp[0]);
     for (value, question) in values() {
         for is_ours in [true, false] {
             let (from, to) = if is_ours { (&mut ours, &mut theirs) } else { (&mut theirs, &mut ours) };
@@ -74,7 +75,8 @@ fn dump_payloads_round_trip_with_redis() {
             assert!(!made.is_error(), "{made}");
             copy_key(from, to, b"key");
             let question = command(question);
-            let (theirs, ours) = (theirs.ask(question.clone()), ours.ask(question.clone()));
+            let theirs = theirs.ask(question.clone());
+            let ours = ours.ask(question.clone());
             assert!(
                 same::are_equivalent(&question, &[], &theirs, &ours),
                 "{question:?}\nredis {theirs}\nours {ours}"

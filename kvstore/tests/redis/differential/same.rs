@@ -16,7 +16,8 @@ pub(crate) fn are_equivalent(command: &Command, queued: &[Command], theirs: &Rep
         return true;
     }
     let name = command[0].to_ascii_uppercase();
-    let (kinds, are_errors) = ((theirs.kind(), ours.kind()), theirs.is_error() && ours.is_error());
+    let kinds = (theirs.kind(), ours.kind());
+    let are_errors = theirs.is_error() && ours.is_error();
     let are_strings = kinds == (b'$', b'$') && !theirs.is_null() && !ours.is_null();
     let subcommand = command.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let are_both = |error: &[u8]| [theirs, ours].iter().all(|reply| reply.line.starts_with(error));
@@ -48,7 +49,8 @@ pub(crate) fn are_equivalent(command: &Command, queued: &[Command], theirs: &Rep
             command.get(if name == b"SCAN" { 1 } else { 2 }).is_some_and(Vec::is_empty)
         }
         b"SCAN" | b"HSCAN" | b"SSCAN" | b"ZSCAN" => {
-            let (theirs, ours) = (&theirs.items, &ours.items);
+            let theirs = &theirs.items;
+            let ours = &ours.items;
             // Cursors are specific to a server.
             let cursor = command.get(if name == b"SCAN" { 1 } else { 2 });
             let is_first = cursor.is_some_and(|cursor| matches!(&cursor[..], b"0" | b""));

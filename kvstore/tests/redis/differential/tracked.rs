@@ -22,15 +22,19 @@ pub(crate) fn find_missed_invalidation(
     seed: u64,
     count: usize,
 ) -> Option<String> {
-    let (mut client, mut listener, mut random) = (connect(), connect(), Random::new(seed));
+    let mut client = connect();
+    let mut listener = connect();
+    let mut random = Random::new(seed);
     for line in ["HELLO 3", "CLIENT TRACKING ON BCAST"] {
         assert!(!listener.ask(command(line)).is_error(), "{line}");
     }
-    let (mut before, mut earlier) = (contents(&mut client), Some(BTreeSet::new()));
+    let mut before = contents(&mut client);
+    let mut earlier = Some(BTreeSet::new());
     for _ in 0..count {
         let sent = commands::ordinary(&mut random);
         client.ask(sent.clone());
-        let (after, invalidated) = (contents(&mut client), invalidated_keys(&mut client, &mut listener));
+        let after = contents(&mut client);
+        let invalidated = invalidated_keys(&mut client, &mut listener);
         // A key may have expired since the previous check, so the previous invalidations count too.
         let recent = earlier.as_ref().zip(invalidated.as_ref());
         let is_missed = |key: &&Vec<u8>| {

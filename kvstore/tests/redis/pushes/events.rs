@@ -9,7 +9,8 @@ use super::{listening, metric};
 
 /// The messages that a subscriber to `listen` receives while another client sends `lines`.
 fn messages_during(connect: impl Fn() -> Client, listen: &str, lines: &[&str]) -> Vec<Reply> {
-    let (mut listener, mut client) = (connect(), connect());
+    let mut listener = connect();
+    let mut client = connect();
     client.say("CONFIG SET notify-keyspace-events KEAn");
     listener.say(listen);
     for line in lines {
@@ -159,7 +160,8 @@ fn keyspace_events_match_redis() {
         let messages = messages.iter().map(ToString::to_string);
         messages.filter(|push| !push.contains("expired")).collect()
     };
-    let (theirs, ours) = (without_time(&theirs), without_time(&ours));
+    let theirs = without_time(&theirs);
+    let ours = without_time(&ours);
     for (at, (theirs, ours)) in theirs.iter().zip(&ours).enumerate() {
         assert_eq!(ours, theirs, "event {at}");
     }

@@ -50,7 +50,8 @@ fn a_burst_that_exceeds_the_queue_between_nodes_arrives_whole() {
 fn only_the_subscribers_that_missed_a_message_are_disconnected() {
     let (cluster, _listeners) = listening(&["--storage", "memory"]);
     let stopped = cluster.leader() % 3 + 1;
-    let (near, far) = (cluster.resp[stopped % 3], cluster.resp[stopped - 1]);
+    let near = cluster.resp[stopped % 3];
+    let far = cluster.resp[stopped - 1];
     let [mut publisher, mut other] = [near, far].map(Client::of_node);
     let mut missing = TcpStream::connect((HOST.ip(), far)).expect("a connection");
     missing.set_read_timeout(Some(Duration::from_mins(1))).expect("a timeout");
@@ -115,7 +116,8 @@ fn a_slow_subscriber_is_disconnected_without_delaying_others() {
 #[test]
 fn a_blocked_client_still_receives_messages() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let (mut waiting, mut other) = (Client::of_node(cluster.resp[0]), Client::of_node(cluster.resp[0]));
+    let mut waiting = Client::of_node(cluster.resp[0]);
+    let mut other = Client::of_node(cluster.resp[0]);
     waiting.say("HELLO 3");
     waiting.say("SUBSCRIBE news");
     waiting.send(&[command("BLPOP list 0")]);

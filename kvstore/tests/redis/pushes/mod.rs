@@ -42,7 +42,8 @@ fn metric(cluster: &Cluster, node: u16, name: &str) -> u64 {
 /// Asserts that both servers reply identically to `lines`, in RESP2 and RESP3.
 fn compare(redis: &RedisServer, cluster: &Cluster, lines: &[&str]) {
     for version in ["HELLO 2", "HELLO 3"] {
-        let (mut theirs, mut ours) = (Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0]));
+        let mut theirs = Client::of_redis(redis.connect());
+        let mut ours = Client::of_node(cluster.resp[0]);
         for client in [&mut theirs, &mut ours] {
             client.say(version);
             let commands: Vec<_> = lines.iter().map(|line| command(line)).collect();

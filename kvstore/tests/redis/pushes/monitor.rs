@@ -21,7 +21,8 @@ fn monitor_output_matches_redis() {
         "PING",
     ];
     let shown = |connect: &dyn Fn() -> Client| -> Vec<String> {
-        let (mut monitor, mut client) = (connect(), connect());
+        let mut monitor = connect();
+        let mut client = connect();
         assert_eq!(monitor.say("MONITOR"), "+OK");
         lines.iter().for_each(|line| _ = client.say(line));
         let mut shown = Vec::new();

@@ -227,7 +227,9 @@ fn keys_read_by_a_transaction_or_script_are_tracked() {
 fn a_resp2_client_gets_invalidations_through_a_redirect() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let connect = || Client::of_node(cluster.resp[0]);
-    let (mut listener, mut reader, mut writer) = (connect(), connect(), connect());
+    let mut listener = connect();
+    let mut reader = connect();
+    let mut writer = connect();
     let id = listener.say("CLIENT ID").replace(':', "");
     listener.say("SUBSCRIBE __redis__:invalidate");
     assert_eq!(reader.say(&format!("CLIENT TRACKING ON REDIRECT {id}")), "+OK");

@@ -125,7 +125,8 @@ fn copy(from: &mut Line<impl Read + Write>, to: &mut Line<impl Read + Write>, po
 fn dumps_are_exchanged_with_redis_in_both_directions() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let (mut theirs, mut ours) = (Line(redis.connect()), connect(&cluster, 1, "2"));
+    let mut theirs = Line(redis.connect());
+    let mut ours = connect(&cluster, 1, "2");
     // Redis compresses the repetitive comment.
     ask(&mut theirs, &format!("FUNCTION LOAD \"{} --{}\"", library("theirs"), "x".repeat(20_000)));
     ask(&mut ours, &format!("FUNCTION LOAD \"{}\"", library("ours")));
@@ -216,7 +217,8 @@ fn all_groups_agree_on_the_libraries_after_concurrent_loads_and_restarts() {
     cluster.kill(3);
     std::thread::scope(|scope| {
         for node in 1..=2 {
-            let (cluster, load) = (&cluster, &load);
+            let cluster = &cluster;
+            let load = &load;
             scope.spawn(move || (1..=20).for_each(|round| load(cluster, node, 100 * node + round)));
         }
     });

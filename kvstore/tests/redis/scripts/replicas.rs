@@ -17,7 +17,8 @@ const WRITES: &str = "
 fn run(cluster: &Cluster, node: usize, from: usize, count: usize) {
     let mut client = cluster.connect(node);
     for number in from..from + count {
-        let (text, hash) = (format!("text{}", number % 7), format!("hash{number}"));
+        let text = format!("text{}", number % 7);
+        let hash = format!("hash{number}");
         // Each script is unique and large, so that older ones are evicted from the cache.
         let script = format!("{WRITES} -- {number} {}", "x".repeat(100_000));
         let run = || {

@@ -42,7 +42,8 @@ const fn is_numeric(character: char) -> bool {
 fn sum(text: &str) -> Result<f64, String> {
     let (number, rest) = text.split_at(text.find(|it| !is_numeric(it)).unwrap_or(text.len()));
     let (unit, rest) = rest.split_at(rest.find(is_numeric).unwrap_or(rest.len()));
-    let (number, unit) = (number.parse::<f64>().map_err(|_| EXPECTED)?, unit.trim_matches([' ', ',']));
+    let number = number.parse::<f64>().map_err(|_| EXPECTED)?;
+    let unit = unit.trim_matches([' ', ',']);
     let scale = match &*unit.to_lowercase() {
         _ if unit == "M" => return Err("M may mean minutes or months; write min, or days as in 30d".into()),
         "ns" => 1e-9,

@@ -161,7 +161,8 @@ pub enum StartError {
 impl StartError {
     /// With a URL, the fault may be in the point or the store, so the message does not blame the backup.
     pub(crate) fn restoring(source: &Location, error: impl Display) -> Self {
-        let (name, why) = (source.name.clone(), format!("{error:#}"));
+        let name = source.name.clone();
+        let why = format!("{error:#}");
         if source.is_import {
             Self::Import(name, why)
         } else if is_url(&name) {

@@ -66,9 +66,11 @@ impl<S: Service> Shards<S> {
         S::Command: Send,
         S::Reply: Send,
     {
-        let ((sender, changes), mut tasks) = (mpsc::channel(self.0.len()), JoinSet::new());
+        let (sender, changes) = mpsc::channel(self.0.len());
+        let mut tasks = JoinSet::new();
         for (index, handle) in self.0.iter().enumerate() {
-            let (mut feed, sender) = (Feed::new(handle, after(index)), sender.clone());
+            let mut feed = Feed::new(handle, after(index));
+            let sender = sender.clone();
             tasks.spawn(async move {
                 loop {
                     let change = feed.next().await;

@@ -52,7 +52,8 @@ pub fn free_ports(count: usize) -> Vec<u16> {
 pub fn free_port_block() -> Range<u16> {
     let blocks = PORTS.step_by(BLOCK_PORTS.into()).map(|first| first..first + BLOCK_PORTS);
     // The offset keeps a test from reusing the block of the one that has just ended.
-    let (count, offset) = (blocks.len(), process::id() as usize % blocks.len());
+    let count = blocks.len();
+    let offset = process::id() as usize % blocks.len();
     blocks.cycle().skip(offset).take(count).find(reserve).expect("a block of ports is free")
 }
 

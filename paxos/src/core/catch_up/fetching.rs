@@ -242,7 +242,9 @@ impl Base {
         };
         waits_since.get_or_insert(self.now);
         fetch.again_at = self.now.plus(timeout.duration(self.config.election_timeout, 0));
-        let (peer, upto, offset) = (fetch.peer, fetch.upto, fetch.done);
+        let peer = fetch.peer;
+        let upto = fetch.upto;
+        let offset = fetch.done;
         self.request_transfer(peer, Message::FetchSnapshot { upto, offset });
     }
 

@@ -79,7 +79,9 @@ impl Base {
         entries: Vec<Accepted>,
         chosen: Slot,
     ) -> (Vec<NewlyChosen>, bool) {
-        let (mut newly, mut is_other, mut is_repaired) = (Vec::new(), false, false);
+        let mut newly = Vec::new();
+        let mut is_other = false;
+        let mut is_repaired = false;
         let answers_nothing = entries.is_empty();
         let bytes = entries.iter().map(|accepted| accepted.entry.size()).sum();
         for (accepted, slot) in entries.into_iter().zip((first.0..=chosen.0).map(Slot)) {
@@ -148,7 +150,8 @@ impl Base {
     /// The next untried peer: the one that is supplying entries, the one that announced them, the leader, and
     /// then the other members.
     fn next_to_ask(&self) -> Option<NodeId> {
-        let (source, missing) = (self.log.source(), &self.catch_up.missing);
+        let source = self.log.source();
+        let missing = &self.catch_up.missing;
         let members = self.catch_up_sources();
         let leader = self.leader().map(|ballot| ballot.node);
         let first = [missing.supplier, source, leader].into_iter().flatten();
@@ -210,7 +213,8 @@ impl Base {
             return;
         }
         self.catch_up.damaged.expire(|peer| self.nodes.is_alive(peer));
-        let (catch_up_sources, damaged) = (self.catch_up_sources(), &self.catch_up.damaged);
+        let catch_up_sources = self.catch_up_sources();
+        let damaged = &self.catch_up.damaged;
         let mut in_order = damaged.supplier.into_iter().chain(catch_up_sources.iter().copied());
         let untried = in_order.find(|peer| !damaged.tried.contains(peer));
         let Some(peer) = untried.or(catch_up_sources.first().copied()) else {

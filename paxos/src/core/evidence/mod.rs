@@ -194,7 +194,8 @@ impl Base {
         match (message, self.observer.lost_by(peer)) {
             // Releases before 0.2.2 ignore evidence, but understand this.
             (Message::HeartbeatReply { ballot, pulse }, Some(lost)) if self.leader() == Some(*ballot) => {
-                let (ballot, incarnation) = (*ballot, pulse.life.incarnation);
+                let ballot = *ballot;
+                let incarnation = pulse.life.incarnation;
                 self.send(peer.0, Message::RolledBack { ballot, incarnation, lost });
                 self.send_evidence(peer.0);
             }
@@ -233,7 +234,8 @@ impl Base {
 
     /// The state that this replica has lost according to a peer.
     fn own_loss(&self, theirs: &Voters) -> Option<DurableState> {
-        let (observed, own) = (theirs.get(self.own())?, self.incarnation_state());
+        let observed = theirs.get(self.own())?;
+        let own = self.incarnation_state();
         // A replica may discard its state while it is not a voter. It then starts without a membership, or
         // with one that is newer than any in which it reported that state.
         let may_have_discarded = observed.state.incarnation != own.incarnation
@@ -323,7 +325,8 @@ impl Replica {
             return;
         }
         self.wake();
-        let (base, node) = (&mut self.base, peer.0);
+        let base = &mut self.base;
+        let node = peer.0;
         base.log.forget_commit_index_of(node);
         let next = match (base.lost_fork(), &mut self.role) {
             (Some(slot), _) => Transition::Quarantine(Quarantine::Diverged { slot }),

@@ -32,7 +32,8 @@ impl Leader {
         change: &ChangeRequest,
     ) -> Result<Membership, ChangeRejection> {
         let current = base.log.members();
-        let (expected, present) = (change.expected, current.version);
+        let expected = change.expected;
+        let present = current.version;
         if present != expected {
             return Err(ChangeRejection::VersionMismatch { expected, present });
         }

@@ -43,7 +43,9 @@ impl Leader {
     /// Sends a heartbeat to the selected peers, without rescheduling the periodic one.
     pub(super) fn heartbeat_to(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) {
         let (to, round) = self.begin_round(base, to);
-        let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
+        let ballot = self.ballot;
+        let start = self.start;
+        let chosen = base.log.chosen();
         let lease = base.config.lease.map_or(Duration::ZERO, |lease| lease.duration);
         let checkpoint = self.hash_to_compare(base);
         base.send_all(to, Message::Heartbeat { ballot, start, chosen, round, lease, checkpoint });
@@ -52,7 +54,9 @@ impl Leader {
     /// Sends a heartbeat that asks the peers to quiesce.
     pub(super) fn send_quiesce(&mut self, base: &mut Base) {
         let (to, round) = self.begin_round(base, |_| true);
-        let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
+        let ballot = self.ballot;
+        let start = self.start;
+        let chosen = base.log.chosen();
         let checkpoint = self.hash_to_compare(base);
         base.send_all(to, Message::Rest { ballot, start, chosen, round, checkpoint });
         self.beat_later(base);
@@ -68,7 +72,8 @@ impl Leader {
     fn begin_round(&mut self, base: &mut Base, to: impl Fn(NodeId) -> bool) -> (Receivers, u64) {
         self.flush_delayed_entries(base, |peer| to(peer.node));
         base.snapshots.trim_soon();
-        let (now, chosen) = (base.now, base.log.chosen());
+        let now = base.now;
+        let chosen = base.log.chosen();
         let round = self.heartbeats.begin(now);
         let mut receivers = Receivers::default();
         let mut silent = Receivers::default();

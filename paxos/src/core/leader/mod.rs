@@ -89,7 +89,8 @@ impl Leader {
     /// Becomes leader after phase 1: re-proposes the inherited entries and sends a heartbeat. `by_hand` means
     /// that a client explicitly asked for this node to lead.
     pub(super) fn begin(base: &mut Base, ballot: Ballot, mut promises: Promises, by_hand: bool) -> Self {
-        let (chosen, now) = (base.log.chosen(), base.now);
+        let chosen = base.log.chosen();
+        let now = base.now;
         let start = chosen.next();
         promises.add_own(base.log.from(start));
         let mut leader = Self {
@@ -250,7 +251,8 @@ impl Leader {
             if pulse.round <= peer.contact.answered {
                 return Transition::Stay;
             }
-            let (storage, missed) = (Some(storage), base.log.chosen());
+            let storage = Some(storage);
+            let missed = base.log.chosen();
             *peer = Progress { storage, missed, ..Progress::new(from, self.start, 0, base.now) };
         }
         if pulse.round > peer.contact.answered && !planted::is(Bug::RestartedVoterIsIgnored) {

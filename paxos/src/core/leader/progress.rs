@@ -300,7 +300,8 @@ impl Progress {
         self.contact.is_heard = true;
         self.matched = self.matched.max(upto);
         self.known_chosen = self.known_chosen.max(chosen);
-        let (sending, arrived) = (&mut self.sending, upto.max(chosen));
+        let sending = &mut self.sending;
+        let arrived = upto.max(chosen);
         sending.next = sending.next.max(arrived.next());
         let mut newest = None;
         while let Some(sent) = sending.in_flight.pop_front_if(|sent| sent.upto <= arrived) {

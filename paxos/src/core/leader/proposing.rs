@@ -135,8 +135,10 @@ impl Leader {
 
     /// Takes the commands for the next entry and encodes them. `None` if there are none.
     fn next_batch(&mut self, base: &mut Base) -> Option<Entry> {
-        let (max_commands, max_bytes) = (base.config.max_batch_commands, base.config.max_batch_bytes);
-        let (mut count, mut remaining) = (0, max_bytes);
+        let max_commands = base.config.max_batch_commands;
+        let max_bytes = base.config.max_batch_bytes;
+        let mut count = 0;
+        let mut remaining = max_bytes;
         let mut fits = |bytes| {
             // The first command always fits.
             let fits = count == 0 || (count < max_commands && bytes <= remaining);
@@ -146,7 +148,8 @@ impl Leader {
             }
             fits
         };
-        let (intake, proposals) = (&mut self.intake, &mut base.requests.proposals);
+        let intake = &mut self.intake;
+        let proposals = &mut base.requests.proposals;
         intake.own_first = !intake.own_first;
         let (before, (sequence, own), after) = if intake.own_first {
             (Vec::new(), proposals.take_to_propose(&mut fits), intake.take(&mut fits))

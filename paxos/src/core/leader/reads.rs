@@ -128,7 +128,8 @@ impl Leader {
     fn start_round(&mut self, base: &mut Base) {
         let mut requesters = mem::take(&mut self.reads.waiting);
         requesters.extend(base.requests.reads.take_waiting().map(Requester::Own));
-        let (quorum, interval) = (self.quick_quorum(base), base.config.heartbeat_interval);
+        let quorum = self.quick_quorum(base);
+        let interval = base.config.heartbeat_interval;
         let widen_at = quorum.as_ref().map(|(_, round_trip)| {
             base.now.plus(round_trip.saturating_add(*round_trip / 2).clamp(interval / 10, interval))
         });
@@ -144,7 +145,9 @@ impl Leader {
         if self.reconfiguration.bars_proposals() {
             return None;
         }
-        let (members, own, now) = (base.log.members(), base.own(), base.now);
+        let members = base.log.members();
+        let own = base.own();
+        let now = base.now;
         let needed = members.quorum() - usize::from(members.may_vote(own.0, own.1));
         let counting = members.voting().filter_map(|voter| self.counting_voter(voter));
         let prompt = counting.filter(|peer| peer.sending.is_possible());

@@ -152,7 +152,8 @@ impl Leader {
     }
 
     pub(super) fn add_peers(&mut self, base: &Base, members: &Membership) {
-        let (next, round) = (base.log.chosen().next(), self.heartbeats.round);
+        let next = base.log.chosen().next();
+        let round = self.heartbeats.round;
         for member in members.members.iter().filter(|member| member.node != base.identity.node) {
             // Start with fresh progress: a former member may have discarded its state.
             self.peers.add(Progress::new(member.node, next, round, base.now));
@@ -165,8 +166,10 @@ impl Leader {
     /// Called when the membership that this leader proposed is chosen.
     pub(super) fn on_change_chosen(&mut self, base: &mut Base) {
         let own = base.own();
-        let (before, latest) = (base.log.memberships.previous().clone(), base.log.membership().clone());
-        let (at, current) = (latest.at, latest.membership);
+        let before = base.log.memberships.previous().clone();
+        let latest = base.log.membership().clone();
+        let at = latest.at;
+        let current = latest.membership;
         let stays = |node| node == own.0 || !current.has_moved(node, &before);
         self.reconfiguration.promises.keep(stays);
         for peer in self.peers.iter_mut() {
@@ -205,7 +208,8 @@ impl Leader {
     /// Advances to the next stage if the current one is complete.
     pub(crate) fn poll_reconfiguration(&mut self, base: &mut Base) -> Transition {
         let Reconfiguration { stage, promises, .. } = &self.reconfiguration;
-        let (members, chosen) = (base.log.members(), base.log.chosen());
+        let members = base.log.members();
+        let chosen = base.log.chosen();
         let is_complete = match stage {
             Stage::Steady | Stage::Proposed(..) => return Transition::Stay,
             Stage::Draining(drain, _) => {

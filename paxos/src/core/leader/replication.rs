@@ -73,8 +73,11 @@ impl Leader {
     /// nearly caught up. Peers that have already been sent every entry count towards the quorum; otherwise
     /// each call would select additional peers.
     fn leave_out(&mut self, base: &Base, max_copy_entries: u64) {
-        let (members, own, now) = (base.log.members(), base.identity.node, base.now);
-        let (chosen, end) = (base.log.chosen(), self.next);
+        let members = base.log.members();
+        let own = base.identity.node;
+        let now = base.now;
+        let chosen = base.log.chosen();
+        let end = self.next;
         for peer in self.peers.iter_mut() {
             peer.sending.left_out = !peer.sending.awaits && peer.sending.next < end;
         }
@@ -125,11 +128,16 @@ impl Leader {
                 peer.sending.awaits = true;
             }
         }
-        let (now, chosen, max_ahead) = (base.now, base.log.chosen(), base.max_ahead());
+        let now = base.now;
+        let chosen = base.log.chosen();
+        let max_ahead = base.max_ahead();
         let max_in_flight = base.config.max_peer_inflight_bytes;
-        let (copy_delay, vote_delay) = (base.config.max_copy_delay, base.config.max_vote_delay);
+        let copy_delay = base.config.max_copy_delay;
+        let vote_delay = base.config.max_vote_delay;
         let oldest = base.log.first_in_memory();
-        let (ballot, start, end) = (self.ballot, self.start, self.next);
+        let ballot = self.ballot;
+        let start = self.start;
+        let end = self.next;
         let may_be_sent = |peer: &Progress| {
             // A peer accepts at most `max_ahead` slots above its commit index. Beyond that it must catch up
             // first.
@@ -214,7 +222,8 @@ impl Leader {
             |peer: &Progress| peer.node != node && peer.contact.is_alive(base) && peer.sending.is_possible();
         let is_needed = !self.has_quorum(base, base.log.members(), is_other);
         let Some(Progress { sending, .. }) = self.peers.get_mut(node) else { return };
-        let (chosen, small) = (base.log.chosen(), Limits::of_log(&base.config).initial_window());
+        let chosen = base.log.chosen();
+        let small = Limits::of_log(&base.config).initial_window();
         let mut bytes = 0;
         let is_large =
             base.log.from(sending.next).take_while(|(slot, _)| *slot <= chosen).any(|(_, accepted)| {
@@ -239,8 +248,11 @@ impl Leader {
         if self.reconfiguration.drain().is_some() {
             return;
         }
-        let (ballot, start) = (self.ballot, self.start);
-        let (round, lease, checkpoint) = (0, Duration::ZERO, LogHash::default());
+        let ballot = self.ballot;
+        let start = self.start;
+        let round = 0;
+        let lease = Duration::ZERO;
+        let checkpoint = LogHash::default();
         for peer in self.peers.iter() {
             if peer.contact.is_stalled(base) {
                 let chosen = peer.known_chosen.min(base.log.chosen());
@@ -278,7 +290,8 @@ impl Leader {
             return;
         }
         self.flush_delayed_entries(base, |peer| peer.needs_commit_index);
-        let (now, chosen) = (base.now, base.log.chosen());
+        let now = base.now;
+        let chosen = base.log.chosen();
         let has_new_commits = self.delays.commit_index_at.is_some();
         let due = self.delays.commit_index_at.is_some_and(|at| at <= now);
         let mut to = Receivers::default();

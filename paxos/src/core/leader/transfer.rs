@@ -144,7 +144,9 @@ impl Leader {
 
     pub(super) fn send_take_over(&mut self, base: &mut Base, to: NodeId, reason: HandoverReason) {
         self.transfer.is_released = true;
-        let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
+        let ballot = self.ballot;
+        let start = self.start;
+        let chosen = base.log.chosen();
         base.on_handover_announced(ballot, to, reason);
         base.send_all(
             base.other_members().collect(),

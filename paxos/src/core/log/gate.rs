@@ -85,7 +85,8 @@ impl Gate {
     /// Adds an operation to the current write and returns that write's id.
     pub(super) fn write(&mut self, op: WriteOp) -> PersistId {
         self.needed = self.building;
-        let (bytes, mut adds) = (op.entry_bytes(), DurableState::default());
+        let bytes = op.entry_bytes();
+        let mut adds = DurableState::default();
         match &op {
             WriteOp::Accept { slot, .. } => adds.slot = *slot,
             WriteOp::HardState { state, .. } => adds.promised = state.promised,

@@ -66,7 +66,8 @@ impl HandoverReason {
 
 impl fmt::Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (from, to) = (self.from, self.to.node);
+        let from = self.from;
+        let to = self.to.node;
         write!(f, "node {from} handed over to node {to} ")?;
         match self.reason {
             HandoverReason::Requested => write!(f, "on request"),
@@ -75,7 +76,8 @@ impl fmt::Display for Handover {
             HandoverReason::DiskStalled => write!(f, "because its disk completed no writes"),
             HandoverReason::Priority => write!(f, "because node {to} has a higher priority"),
             HandoverReason::Latency { before, after } => {
-                let (before, after) = (before.as_millis(), after.as_millis());
+                let before = before.as_millis();
+                let after = after.as_millis();
                 write!(f, "because it took {before} ms to reach a quorum, and node {to} took {after} ms")
             }
             HandoverReason::Balance => write!(f, "to balance the leaders"),

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn a_penalty_doubles_up_to_a_limit_and_is_forgotten_after_a_long_time() {
-        let (mut penalties, mut now) = (Penalties::default(), Time::default());
+        let mut penalties = Penalties::default();
+        let mut now = Time::default();
         let second = Duration::from_secs(1);
         let mut serve = |after: u32| {
             now = now.plus(second * after);

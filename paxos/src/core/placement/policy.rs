@@ -90,13 +90,15 @@ impl View<'_> {
     /// equal priority. Ineligible voters take part, so that one voter's outage does not move the groups of
     /// the others.
     fn preferred(&self) -> Vec<Voter> {
-        let (own, balances) = (self.own_priority(), self.config.balance_leaders);
+        let own = self.own_priority();
+        let balances = self.config.balance_leaders;
         let competes = |voter: &Voter| voter.priority > own || (balances && voter.priority == own);
         let mut rest: Vec<Voter> = self.voters.iter().copied().filter(competes).collect();
         rest.sort_by_key(|voter| Reverse(voter.priority));
         let mut ranked = Vec::new();
         for level in rest.chunk_by(|one, other| one.priority == other.priority) {
-            let (mut level, mut ticket) = (level.to_vec(), self.group.0 as usize);
+            let mut level = level.to_vec();
+            let mut ticket = self.group.0 as usize;
             while !level.is_empty() {
                 let place = ticket % level.len();
                 ticket /= level.len();

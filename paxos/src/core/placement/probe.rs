@@ -72,11 +72,13 @@ impl Base {
     /// Sends the pings, or gives up on their answers.
     #[cold]
     fn advance_probe(&mut self) {
-        let (own, timeout) = (self.identity.node, self.config.election_timeout);
+        let own = self.identity.node;
+        let timeout = self.config.election_timeout;
         let is_due = |probe: &&mut Probe| self.now.since(probe.due) < timeout;
         let Some(probe) = self.placement.probe.as_mut().filter(is_due) else { return self.end_probe(None) };
         probe.answered.push(own);
-        let (ping, trial) = (Signal::Ping { probe: probe.id() }, probe.trial);
+        let ping = Signal::Ping { probe: probe.id() };
+        let trial = probe.trial;
         let skipped = (trial == Trial::WithoutLeader).then_some(probe.leader.node);
         // A leader needs links of its own, even if messages to a silent node can be relayed.
         let counts =

@@ -293,7 +293,8 @@ impl Base {
             if proposals.forward_probed <= proposals.forward_acked {
                 proposals.forward_probed = proposals.forward_next;
             }
-            let (incarnation, first) = (self.incarnation, proposals.forward_next);
+            let incarnation = self.incarnation;
+            let first = proposals.forward_next;
             self.send(ballot.node, Message::Forward { ballot, incarnation, first, commands: Vec::new() });
         }
         while self.requests.proposals.forwarding_bytes < max_message_bytes * MAX_FORWARDS {

@@ -97,7 +97,9 @@ mod tests {
 
     /// The start times of the rounds during one second of constant load, in microseconds.
     fn starts(round_trip: u64) -> Vec<u64> {
-        let (mut rounds, mut starts, config) = (ReadRounds::default(), Vec::new(), Config::default());
+        let mut rounds = ReadRounds::default();
+        let mut starts = Vec::new();
+        let config = Config::default();
         for micros in (0..1_000_000_u64).step_by(50) {
             let now = Time::at(Duration::from_micros(micros));
             if let Some(answered) = micros.checked_sub(round_trip) {

@@ -103,7 +103,8 @@ impl Base {
     /// Sends one `ReadIndex` for all queued reads to a remote leader, or retransmits the last one.
     pub(crate) fn ask_for_reads(&mut self) {
         let Some(ballot) = self.leader_elsewhere() else { return };
-        let (now, reads) = (self.now, &mut self.requests.reads);
+        let now = self.now;
+        let reads = &mut self.requests.reads;
         if reads.has_waiting() && reads.requests.may_start(now, &self.config) {
             reads.last_request_id += 1;
             reads.requests.start(reads.last_request_id, now, mem::take(&mut reads.waiting));

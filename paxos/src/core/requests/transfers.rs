@@ -109,7 +109,8 @@ impl Base {
         if self.requests.transfers.is_empty() {
             return;
         }
-        let (now, again_at) = (self.now, self.retry_at());
+        let now = self.now;
+        let again_at = self.retry_at();
         for open in &mut self.requests.transfers {
             if open.retry_at.is_some_and(|at| at <= now) {
                 open.may_trail_handover = open.to != open.of.node;

@@ -126,7 +126,8 @@ impl Base {
 
     /// Passes a request to the peer's stream, and returns the stream.
     fn on_request(&mut self, from: NodeId, subject: Subject, position: u64) -> Option<&mut Stream> {
-        let (limits, now) = (subject.limits(&self.config), self.now);
+        let limits = subject.limits(&self.config);
+        let now = self.now;
         let peer = self.served_peer(from)?;
         peer.stream.take_if(|stream| !stream.continues(subject, position));
         let stream = peer.stream.get_or_insert_with(|| Stream::new(subject, limits, position));
@@ -140,7 +141,8 @@ impl Base {
 
     /// The state of a peer that has just been heard from. `None` if too many peers are being served.
     fn served_peer(&mut self, node: NodeId) -> Option<&mut Peer> {
-        let (now, max_idle) = (self.now, self.config.election_timeout * IDLE_TIMEOUTS);
+        let now = self.now;
+        let max_idle = self.config.election_timeout * IDLE_TIMEOUTS;
         let peers = &mut self.serving.peers;
         peers.retain(|_, peer| peer.is_loading_chunk || now.since(peer.heard_at) < max_idle);
         if peers.len() >= MAX_PEERS && !peers.contains_key(&node) {
@@ -175,7 +177,8 @@ impl Base {
                 }
                 return;
             }
-            let (first, end) = (Slot(stream.next), Slot(stream.end));
+            let first = Slot(stream.next);
+            let end = Slot(stream.end);
             if first < self.log.first_in_memory() {
                 // `Trimmed` would overtake the entries in flight.
                 if stream.is_idle() || first > self.log.trimmed() {
@@ -193,8 +196,8 @@ impl Base {
     /// Sends chosen entries from `first` on, and returns whether there were any. With none, the message only
     /// reports the commit index, and the peer then asks another node.
     pub(super) fn send_learned(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) -> bool {
-        let (count, bytes) =
-            (entries.len() as u64, entries.iter().map(|accepted| accepted.entry.size()).sum());
+        let count = entries.len() as u64;
+        let bytes = entries.iter().map(|accepted| accepted.entry.size()).sum();
         if count > 0 {
             self.note_sent(peer, Subject::Log, first.0..first.plus(count).0, bytes);
         }

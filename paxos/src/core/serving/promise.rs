@@ -50,7 +50,10 @@ impl Base {
         let limits = Limits::of_log(&self.config);
         // No acknowledgements clock these chunks, so use most of the transport's queue.
         let max_bytes = limits.max_window.saturating_add(limits.max_window / 2);
-        let (mut count, mut total, mut largest, mut last) = (0, 0, 0, Slot::ZERO);
+        let mut count = 0;
+        let mut total = 0;
+        let mut largest = 0;
+        let mut last = Slot::ZERO;
         for chunk in chunks {
             let bytes: usize = chunk.entries.iter().map(|(_, accepted)| accepted.entry.size()).sum();
             if count > 0 && total + bytes > max_bytes {

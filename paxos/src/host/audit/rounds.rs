@@ -374,7 +374,8 @@ mod tests {
 
     #[test]
     fn only_a_quorum_of_admitted_voters_with_stable_digests_outvotes_a_replica() {
-        let (own, second) = ((1, 1, 7, true), (2, 1, 8, true));
+        let own = (1, 1, 7, true);
+        let second = (2, 1, 8, true);
         assert!(is_outvoted(&[own, second, (3, 1, 8, true)]));
         assert!(!is_outvoted(&[own, second]), "the third voter is silent");
         assert!(!is_outvoted(&[own, second, second]), "a duplicate counts once");

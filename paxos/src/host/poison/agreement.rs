@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn a_member_that_may_have_left_since_the_command_requires_force() {
-        let (node, skip) = (NodeId(1), Skip { slot: Slot(5), command: ProposalId::default() });
+        let node = NodeId(1);
+        let skip = Skip { slot: Slot(5), command: ProposalId::default() };
         let is_refused = |since, removed, is_forced| {
             let membership = Membership { removed, ..Membership::new([Member::voter(node, "")]) };
             let mut agreement = Agreement::new(node, (Slot(since), &membership), skip, is_forced);

@@ -128,7 +128,8 @@ impl Guard {
             store.as_deref().map(|store| poison::load(store, group)).transpose()?.unwrap_or_default();
         let stored_applied = progress.applied;
         if let Some(attempt) = progress.count_failure() {
-            let (cause, failures) = (attempt.cause, progress.failures);
+            let cause = attempt.cause;
+            let failures = progress.failures;
             tracing::error!(%group, %node, failures, "before this start, {cause} while applying {attempt}");
         }
         progress.advance(reached);
@@ -235,7 +236,8 @@ impl Guard {
             let retry = limit.map_or("restart the node to try it again".into(), |limit| {
                 format!("wait {} s for the next attempt", limit.as_secs())
             });
-            let (cause, failures) = (place.cause, state.progress.failures);
+            let cause = place.cause;
+            let failures = state.progress.failures;
             state.progress.has_paused = true;
             (
                 suspects,
@@ -343,7 +345,8 @@ impl Guard {
         state.reached = state.reached.max(place.first.previous());
         let error = MachineError(format!("{} (while applying {place})", error.0));
         let suspects = commands.iter().filter(|it| place.covers(it.slot, it.id)).cloned().collect();
-        let (slot, description) = (place.first, error.to_string());
+        let slot = place.first;
+        let description = error.to_string();
         self.poison.send_replace(Some(Poison { state: PoisonState::Failed, slot, suspects, description }));
         error
     }

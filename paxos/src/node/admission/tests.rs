@@ -64,7 +64,8 @@ fn a_request_that_would_miss_its_deadline_is_rejected_unless_nothing_is_open() {
 #[test]
 fn only_repeated_slowness_rejects_requests_that_would_miss_their_deadline() {
     let World { admission, mut limiter, .. } = World::new();
-    let (slow, timeout) = (Duration::from_secs(8), Some(Duration::from_secs(5)));
+    let slow = Duration::from_secs(8);
+    let timeout = Some(Duration::from_secs(5));
     admission.admit(&requests(&[0]), None);
     limiter.completed(&admission, Time::at(slow), 1, slow);
     assert_eq!(admission.admit(&requests(&[0]), timeout), (1, None));
@@ -113,7 +114,8 @@ impl World {
     /// Advances time by one step and completes up to `capacity` requests. Returns how many completed.
     fn serve(&mut self, capacity: usize) -> usize {
         self.now += STEP;
-        let (mut done, mut fastest) = (0, Duration::MAX);
+        let mut done = 0;
+        let mut fastest = Duration::MAX;
         while done < capacity
             && let Some(since) = self.queue.pop_front_if(|since| self.now >= *since + self.base)
         {

@@ -83,7 +83,8 @@ impl Executor {
     fn spawn(&mut self, job: Job) {
         // Reap finished jobs, so that they do not accumulate.
         while self.jobs.try_join_next().is_some() {}
-        let (kind, shared) = (job.kind, self.shared.clone());
+        let kind = job.kind;
+        let shared = self.shared.clone();
         // A stalled machine must not keep the store open, which locks its directory.
         let store = self.environment.snapshots.as_ref().filter(|_| kind.uses_store()).cloned();
         let run = move || {
@@ -98,8 +99,8 @@ impl Executor {
         };
         match kind {
             JobKind::LoadChunk => {
-                let (environment, mut has_ended) =
-                    (self.environment.clone(), self.shared.has_ended.subscribe());
+                let environment = self.environment.clone();
+                let mut has_ended = self.shared.has_ended.subscribe();
                 self.jobs.spawn(async move {
                     let ended = async { _ = has_ended.wait_for(|has_ended| *has_ended).await };
                     let read = async { environment.blocking(run).await.unwrap_or_default() };
@@ -120,7 +121,8 @@ impl Executor {
     }
 
     fn encode(&self, message: Message) -> Option<Outgoing> {
-        let (Identity { cluster, node, storage }, group) = (self.environment.identity, self.shared.id);
+        let Identity { cluster, node, storage } = self.environment.identity;
+        let group = self.shared.id;
         let envelope = Envelope { cluster, from: node, storage, group, message };
         let message = envelope.message.name();
         Outgoing::encode(&envelope)

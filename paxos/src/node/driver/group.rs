@@ -52,7 +52,8 @@ impl Driver {
 
     pub(in crate::node) fn take_event(&mut self, iteration: &mut Iteration, event: Event) -> Result<(), End> {
         self.note_durable(iteration)?;
-        let (now, io) = (iteration.now, &mut self.executor.during(iteration));
+        let now = iteration.now;
+        let io = &mut self.executor.during(iteration);
         match event {
             Event::Received(message, reserved) => {
                 io.shared().inbox.release(reserved as usize);
@@ -72,7 +73,8 @@ impl Driver {
     }
 
     pub(in crate::node) fn take_request(&mut self, iteration: &mut Iteration, request: UserRequest) {
-        let (now, since) = (iteration.now, request.since());
+        let now = iteration.now;
+        let since = request.since();
         self.executor.shared.metrics.queue_delay.record(now.since(since));
         let io = &mut self.executor.during(iteration);
         let mut propose = |command: Bytes, reply, deadline| {

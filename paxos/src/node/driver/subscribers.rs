@@ -65,7 +65,8 @@ impl Subscribers {
         group: &Arc<Shared>,
         store: &storage::Handle,
     ) {
-        let ((emitted, origins), trimmed) = (replica.origins(), replica.trimmed());
+        let (emitted, origins) = replica.origins();
+        let trimmed = replica.trimmed();
         if emitted >= self.next_mark {
             self.marks = self.marks.split_off(&trimmed);
             self.marks.insert(emitted, origins.clone());
@@ -73,7 +74,8 @@ impl Subscribers {
         }
         // A state machine on disk is ahead of a replica that has just started.
         let applied = applied.min(emitted);
-        let (marks, truncated) = (&self.marks, || truncated(&self.marks, trimmed, emitted));
+        let marks = &self.marks;
+        let truncated = || truncated(&self.marks, trimmed, emitted);
         for (slot, wanted) in self.waiting.extract_if(.., |(slot, _)| *slot <= applied) {
             match wanted {
                 Wanted::Applied(reply) => _ = reply.send(Ok(applied)),
@@ -96,9 +98,12 @@ impl Subscribers {
         group: &Arc<Shared>,
         node: &Arc<Environment>,
     ) -> Remains {
-        let (marks, trimmed, last) = (self.marks.clone(), replica.trimmed(), last.min(replica.origins().0));
+        let marks = self.marks.clone();
+        let trimmed = replica.trimmed();
+        let last = last.min(replica.origins().0);
         let snapshots = node.snapshots.as_ref().map(Arc::downgrade);
-        let (group, node) = (Arc::downgrade(group), Arc::downgrade(node));
+        let group = Arc::downgrade(group);
+        let node = Arc::downgrade(node);
         let serve = move |slot, wanted| {
             let Some((group, node)) = group.upgrade().zip(node.upgrade()).filter(|_| slot <= last) else {
                 return;

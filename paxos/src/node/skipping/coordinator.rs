@@ -65,7 +65,8 @@ impl Group {
     /// 0.2.2 or later. A skip does not fix the bug, so stop the client that sent the command first.
     pub async fn skip(&self, command: &ApplyCommand, force: bool) -> Result<(), SkipError> {
         let group = &self.0;
-        let (membership, skip) = (group.membership.borrow().clone(), Skip::of(command));
+        let membership = group.membership.borrow().clone();
+        let skip = Skip::of(command);
         if membership.members.is_empty() || group.exchange.is_closed() {
             return Err(SkipError::Unavailable);
         }
@@ -99,7 +100,8 @@ impl Group {
 
 /// Repeats the request until all members have answered or the timeout elapses.
 async fn collect_votes(group: &Shared, agreement: &mut Agreement) {
-    let (mut arriving, deadline) = (group.exchange.votes.subscribe(), Instant::now() + STEP_TIMEOUT);
+    let mut arriving = group.exchange.votes.subscribe();
+    let deadline = Instant::now() + STEP_TIMEOUT;
     while agreement.pending().count() > 0 && Instant::now() < deadline {
         agreement.pending().for_each(|node| group.send_skip(node, SkipMessage::Request(agreement.request())));
         let repeat_at = Instant::now() + REPEAT;

@@ -23,7 +23,8 @@ pub(super) const REPEAT: Duration = Duration::from_millis(100);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::node) async fn serve(environment: Arc<Environment>, mut inbox: mpsc::Receiver<Received>) {
-    let (mut next_save, mut next_round) = (Instant::now() + SAVE_INTERVAL, Instant::now() + REPEAT);
+    let mut next_save = Instant::now() + SAVE_INTERVAL;
+    let mut next_round = Instant::now() + REPEAT;
     loop {
         if let Ok(received) = timeout_at(next_round, inbox.recv()).await {
             let Some(received) = received else { return };

@@ -282,7 +282,8 @@ impl FileSnapshots {
 
     /// Verifies and publishes a fully received snapshot.
     fn complete(&self, files: &GroupFiles, partial: &Partial) -> Result<SnapshotHeader, SnapshotError> {
-        let (path, upto) = (files.path(partial.name()), partial.progress.upto);
+        let path = files.path(partial.name());
+        let upto = partial.progress.upto;
         self.disk.sync(&partial.file).map_err(failed("syncing", &path))?;
         let header = files.verify(&path, upto)?;
         self.publish(files, &path, upto)?;

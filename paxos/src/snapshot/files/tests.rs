@@ -448,7 +448,8 @@ fn a_transfer_completes_even_if_a_newer_snapshot_is_saved_concurrently() {
     let directory = tempdir().unwrap();
     let (completes, completing) = mpsc::channel();
     let (saved, is_saved) = mpsc::channel();
-    let (completes, is_saved) = (Mutex::new(completes), Mutex::new(is_saved));
+    let completes = Mutex::new(completes);
+    let is_saved = Mutex::new(is_saved);
     let completed_once = AtomicBool::new(false);
     let disk = Disk {
         faults: Some(Box::new(move |step| {

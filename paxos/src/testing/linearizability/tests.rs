@@ -236,7 +236,8 @@ fn a_clock_that_goes_back_is_refused() {
 
 fn any_input(random: &mut Random, values: u64) -> Input {
     let mut value = || random.below(values).cast_signed();
-    let (old, new) = (value(), value());
+    let old = value();
+    let new = value();
     match random.below(8) {
         0..=2 => Get,
         3 | 4 => Set(new),
@@ -331,7 +332,8 @@ fn histories_with_a_planted_read_fail() {
 fn histories_with_a_lost_or_doubled_increment_fail() {
     for seed in search::seeds(0..200) {
         let random = &mut Random::new(seed);
-        let (faulty_at, doubled) = (random.below(30).cast_signed(), random.chance(500));
+        let faulty_at = random.below(30).cast_signed();
+        let doubled = random.chance(500);
         let mut count = 0;
         let mut history = Vec::new();
         for (number, at) in (0..40_i64).zip((0_u64..).step_by(10)) {

@@ -101,7 +101,8 @@ impl Clients {
                 cluster.propose(node, group);
             }
         }
-        let (client, unique) = (&mut self.all[client], cluster.unique());
+        let client = &mut self.all[client];
+        let unique = cluster.unique();
         let request = if cluster.world.random.chance(cluster.world.plan.reads_permille) {
             match cluster.world.random.below(20) {
                 0..3 => Request::StaleRead,

@@ -241,7 +241,8 @@ fn sweep<W: Workload>(program: &str, args: &Arguments, workload: &W) -> ExitCode
     let replayed =
         args.schedule.iter().map(|schedule| (schedule.case, search.replay(schedule, args.options.trace)));
     let swept = args.sweep.iter().flatten().map(|case| (*case, search.sweep(*case)));
-    let (mut passed, mut failed) = (0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
     for (case, outcome) in replayed.chain(swept) {
         println!("{:>8} {case}", outcome.passed);
         passed += outcome.passed;

@@ -216,7 +216,8 @@ pub(super) fn replace_with_restored_copy(
     node: NodeId,
     machine: &mut Machine,
 ) -> Result<Option<String>, Violation> {
-    let (applied, mut copy) = (machine.applied(), workload.machine());
+    let applied = machine.applied();
+    let mut copy = workload.machine();
     let bytes = write_source(node, call_machine(node, || machine.snapshot())?)?;
     call_machine(node, || copy.restore(applied, &mut &bytes[..]))?;
     let difference = if copy.applied() != applied {

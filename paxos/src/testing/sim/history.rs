@@ -283,7 +283,8 @@ impl History {
 
     /// I4: checks an entry that a replica passes to its host.
     pub(super) fn emitted(&mut self, node: NodeId, chosen: &ChosenEntry) -> Check {
-        let (slot, ballot) = (chosen.slot, chosen.ballot);
+        let slot = chosen.slot;
+        let ballot = chosen.ballot;
         let reference = self.slot_mut(node, slot)?;
         let same = chosen.commands.iter().map(|command| &command.command).eq(&reference.commands);
         ensure!(same, "I4", "{node} applies commands at slot {slot} that differ from the chosen ones");

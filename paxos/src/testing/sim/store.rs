@@ -199,7 +199,8 @@ fn outline(state: &DiskState) -> RecoveredGroup {
 }
 
 fn difference(found: &RecoveredGroup, expected: &RecoveredGroup) -> std::string::String {
-    let (a, b) = (&found.index, &expected.index);
+    let a = &found.index;
+    let b = &expected.index;
     let slot = a.keys().chain(b.keys()).find(|slot| a.get(slot) != b.get(slot));
     match slot {
         Some(slot) => format!("slot {slot} is {:?}, expected {:?}", a.get(slot), b.get(slot)),

@@ -73,7 +73,8 @@ pub fn message(message: &Message) -> String {
             let ready = if pulse.ready { "" } else { ", not ready" };
             let leased = if pulse.leased { ", leased" } else { "" };
             let held = format!("received {} accepted {}", pulse.received, pulse.accepted);
-            let (round, chosen) = (pulse.round, pulse.chosen);
+            let round = pulse.round;
+            let chosen = pulse.chosen;
             format!("{name} {ballot} round {round} {held} chosen {chosen}{ready}{leased}")
         }
         Message::Chosen { ballot, start, chosen } | Message::TakeOver { ballot, start, chosen, .. } => {

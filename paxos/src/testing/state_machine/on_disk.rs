@@ -258,7 +258,8 @@ impl<M: StateMachine> OnDisk<'_, M> {
 
     /// Crashes in the middle of a restore, right after it, and after the `set_provenance` that follows.
     fn a_restore_is_atomic(&self) -> Outcome {
-        let (old, new) = (Slot(self.last_slot().0 / 2), Slot(self.last_slot().0 - 1));
+        let old = Slot(self.last_slot().0 / 2);
+        let new = Slot(self.last_slot().0 - 1);
         let origin = self.machine_at(new)?;
         let bytes = write(Check::freeze(&origin)?)?;
         drop(origin);

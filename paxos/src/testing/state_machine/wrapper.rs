@@ -39,7 +39,8 @@ pub fn check_wrapper<W: StateMachine>(
 ) -> Result<(), String> {
     let probe = Probe::default();
     let mut wrapper = wrap(Box::new(probe.clone()));
-    let (payload, query) = (Bytes::copy_from_slice(command), Bytes::copy_from_slice(query));
+    let payload = Bytes::copy_from_slice(command);
+    let query = Bytes::copy_from_slice(query);
     let commands =
         [ApplyCommand { slot: SLOT, ballot: Ballot::default(), id: ProposalId::default(), payload }];
     let applied = wrapper.apply(Chosen { upto: SLOT, commands: &commands }, &mut Vec::new());

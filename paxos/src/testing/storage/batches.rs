@@ -159,7 +159,9 @@ pub(super) async fn trims_and_entries_share_a_batch(fixture: &mut Fixture<'_>) -
 }
 
 pub(super) async fn an_empty_synced_batch_makes_earlier_ones_durable(fixture: &mut Fixture<'_>) -> Outcome {
-    let (mut opened, mut model, ops) = (fixture.open().await?, Model::default(), vec![hard_state(A, 1, 0)]);
+    let mut opened = fixture.open().await?;
+    let mut model = Model::default();
+    let ops = vec![hard_state(A, 1, 0)];
     model.apply(&ops);
     opened.write_unsynced(ops).await?;
     opened.write(vec![]).await?;
@@ -174,7 +176,8 @@ pub(super) async fn a_large_batch_is_complete(fixture: &mut Fixture<'_>) -> Outc
 
 pub(super) async fn maintenance_ends_and_changes_nothing(fixture: &mut Fixture<'_>) -> Outcome {
     let mut model = fixture.holds([accept_run(A, 1..=500), accept_run(B, 1..=500)]).await?;
-    let (mut opened, ops) = (fixture.open().await?, vec![trim(A, 490), remove(B), accept(B, 7, 2)]);
+    let mut opened = fixture.open().await?;
+    let ops = vec![trim(A, 490), remove(B), accept(B, 7, 2)];
     model.apply(&ops);
     opened.write(ops).await?;
     opened.reclaim().await?;

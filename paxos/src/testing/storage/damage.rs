@@ -92,7 +92,8 @@ pub(super) async fn a_damaged_slot_is_reported_and_never_read(fixture: &mut Fixt
     };
     // The damage must still be reported after another restart.
     for _ in 0..2 {
-        let (group, slots) = (opened.group(A)?.clone(), lost(&opened)?);
+        let group = opened.group(A)?.clone();
+        let slots = lost(&opened)?;
         ensure!(
             slots.contains(&DAMAGED_SLOT),
             "slot {DAMAGED_SLOT} is not among the damaged slots {slots:?}"

@@ -52,20 +52,24 @@ impl Endurance {
         mut place: impl Place,
         mut consumed: impl FnMut() -> u64,
     ) -> Result<u64, Failure> {
-        let (groups, entry_bytes) = (u64::from(self.groups), self.entry_bytes as u64);
+        let groups = u64::from(self.groups);
+        let entry_bytes = self.entry_bytes as u64;
         ensure!(
             groups > 0
                 && entry_bytes > 0
                 && self.total_bytes / 4 >= self.live_bytes.max(groups.saturating_mul(entry_bytes)),
             "{self:?} needs at least one group and one byte per entry, and a total of four times the live log"
         );
-        let (entries, max_live) =
-            (self.total_bytes / entry_bytes, (self.live_bytes / groups / entry_bytes).max(1));
-        let (idle, mut opened) = (GroupId(self.groups), Opened::recover(place.open(OWNER)?).await?);
+        let entries = self.total_bytes / entry_bytes;
+        let max_live = (self.live_bytes / groups / entry_bytes).max(1);
+        let idle = GroupId(self.groups);
+        let mut opened = Opened::recover(place.open(OWNER)?).await?;
         opened.write(vec![accept_entry(idle, 1, 1, commands(self.payload(idle, 1)))]).await?;
         // Each group's trim point and last slot.
         let mut logs = vec![(0, 0); self.groups as usize];
-        let (mut peaks, mut ops, mut batched) = ([0, 0], Vec::new(), 0);
+        let mut peaks = [0, 0];
+        let mut ops = Vec::new();
+        let mut batched = 0;
         for number in 0..entries {
             let group = GroupId((number % groups) as u32);
             let (trimmed, last) = &mut logs[group.0 as usize];

@@ -92,7 +92,8 @@ impl<S: Storage, F: FnMut(Owner) -> Result<S, StorageError>> Place for F {
 ///
 /// If the directory cannot be created.
 pub fn temporary(plugin: &StoragePlugin) -> impl Place + use<> {
-    let (open, directory) = (plugin.open, tempfile::tempdir().expect("a temporary directory can be created"));
+    let open = plugin.open;
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     move |owner| open(directory.path(), owner)
 }
 

@@ -63,7 +63,8 @@ fn sent(result: Result<(), SendError>) -> Outcome {
 async fn send_with_retry(harness: &Harness<'_>, from: &TestNode, to: NodeId, frame: &Outgoing) -> Outcome {
     let started = tokio::time::Instant::now();
     loop {
-        let (transport, frame) = (from.transport.clone(), frame.clone());
+        let transport = from.transport.clone();
+        let frame = frame.clone();
         match run_with_timeout(harness, move || transport.send(to, &frame)).await? {
             Err(SendError::Full) if started.elapsed() < harness.timeout => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -100,7 +101,8 @@ async fn fill(harness: &Harness<'_>, from: &TestNode, to: NodeId, lane: Lane) ->
     // The kernel's buffers may absorb more after the first refusal, so wait for repeated refusals.
     let mut refusals = 0;
     while refusals < 50 {
-        let (transport, id) = (from.transport.clone(), from.id());
+        let transport = from.transport.clone();
+        let id = from.id();
         let (count, refusal) = run_with_timeout(harness, move || {
             let frames = (accepted + 1..=accepted + ROUND).map(|number| frame(id, lane, number, FRAME_BYTES));
             let mut count = 0;
@@ -241,7 +243,8 @@ async fn control_overtakes_bulk(harness: &Harness<'_>) -> Outcome {
     let nodes = harness.nodes(2).await?;
     nodes[1].recorder.shut();
     let bulk = fill(harness, &nodes[0], NodeId(2), Lane::Bulk).await?;
-    let (transport, urgent) = (nodes[0].transport.clone(), nodes[0].frame(Lane::Control, 1, 100));
+    let transport = nodes[0].transport.clone();
+    let urgent = nodes[0].frame(Lane::Control, 1, 100);
     sent(run_with_timeout(harness, move || transport.send(NodeId(2), &urgent)).await?)?;
     nodes[1].recorder.open();
     nodes[1].recorder.all_in_order(NodeId(1), Lane::Bulk, bulk).await?;
@@ -468,7 +471,8 @@ async fn a_frame_within_the_stated_limit_is_carried(harness: &Harness<'_>) -> Ou
 
 async fn another_runtime_may_send(harness: &Harness<'_>) -> Outcome {
     let nodes = harness.nodes(2).await?;
-    let (transport, frame) = (nodes[0].transport.clone(), nodes[0].frame(Lane::Control, 1, 100));
+    let transport = nodes[0].transport.clone();
+    let frame = nodes[0].frame(Lane::Control, 1, 100);
     let (_running, stopped) = tokio::sync::oneshot::channel::<()>();
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|it| it.to_string())?;

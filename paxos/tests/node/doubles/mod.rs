@@ -287,7 +287,8 @@ impl Snapshots {
 
     fn check(&self) -> Result<(), SnapshotError> {
         self.tries.fetch_add(1, Relaxed);
-        let (breakage, delay) = (*lock(&self.breakage), *lock(&self.delay));
+        let breakage = *lock(&self.breakage);
+        let delay = *lock(&self.delay);
         std::thread::sleep(delay);
         match breakage {
             None => Ok(()),

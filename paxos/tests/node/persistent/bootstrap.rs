@@ -85,7 +85,8 @@ async fn bootstrap_is_refused_over_an_existing_log_and_without_a_snapshot_store(
 async fn an_interrupted_bootstrap_starts_no_group_and_can_be_repeated() {
     let imported =
         Contents { applied: Slot::ZERO, rows: rows(0..50), provenance: Some(Provenance::IMPORTED) };
-    let (mut cluster, database) = (Cluster::new(), Database::with(imported));
+    let mut cluster = Cluster::new();
+    let database = Database::with(imported);
     database.file().fails_checkpoints = true;
     cluster.spawn(1).await.bootstrap_group(GROUP, "node-1", database.clone()).await.unwrap_err();
     cluster.crash(1).await;

@@ -106,7 +106,8 @@ async fn a_peer_that_dies_during_its_transfer_releases_the_snapshot_and_the_log(
         eventually(async || group.status().await.replica.fetch.filter(|fetch| fetch.done_bytes > 0)).await;
     cluster.crash(3).await;
     cluster.write(1, 300..400).await;
-    let (donor, host) = (cluster.group(fetch.peer.0), &cluster.hosts[&fetch.peer.0]);
+    let donor = cluster.group(fetch.peer.0);
+    let host = &cluster.hosts[&fetch.peer.0];
     assert!(host.has_full_snapshot() && donor.status().await.replica.trimmed <= fetch.upto);
     sleep(Duration::from_mins(1)).await;
     assert!(!host.has_full_snapshot() && donor.status().await.replica.trimmed > Slot(350));
@@ -130,7 +131,9 @@ async fn a_database_that_cannot_be_copied_for_a_while_is_asked_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_without_checkpoints_gets_full_snapshots() {
-    let (disk, snapshots, database) = (Disk::new(1), Snapshots::default(), Database::default());
+    let disk = Disk::new(1);
+    let snapshots = Snapshots::default();
+    let database = Database::default();
     for round in 1..=2 {
         let builder =
             Node::builder(disk.clone(), Network::default().transport()).config(Cluster::new().config);

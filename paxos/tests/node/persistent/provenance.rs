@@ -112,7 +112,8 @@ async fn a_node_that_lost_its_log_does_not_use_its_database_until_a_peer_has_rep
 #[ignore = "slow"]
 async fn a_node_heals_when_its_database_is_lost_or_older_or_a_peers_or_its_checkpoint_is_lost() {
     let mut cluster = Cluster::with_rows(30).await;
-    let (older, of_peer) = (cluster.hosts[&3].database.contents(), cluster.hosts[&2].database.contents());
+    let older = cluster.hosts[&3].database.contents();
+    let of_peer = cluster.hosts[&2].database.contents();
     let faults: [&dyn Fn(&mut Host); 4] = [
         &|host| host.database = Database::default(),
         &|host| host.database = Database::with(older.clone()),

@@ -307,9 +307,11 @@ async fn an_offline_replay_stops_before_a_poison_command_until_it_is_skipped() {
         }
         cluster.crash(1).await;
         let (mut disk, snapshots) = cluster.stores.remove(&1).unwrap();
-        let (recovered, mut machine) = (disk.recover().await.unwrap(), words(false));
+        let recovered = disk.recover().await.unwrap();
+        let mut machine = words(false);
         let replayed = replay(&mut disk, &snapshots, GROUP, &recovered.groups[&GROUP], &mut machine).await;
-        let (gap, words) = (replayed.unwrap().gap, machine.state().words.join(" "));
+        let gap = replayed.unwrap().gap;
+        let words = machine.state().words.join(" ");
         if is_skipped {
             assert_eq!((gap, words.as_str()), (None, "first a b"));
         } else {
@@ -373,7 +375,8 @@ async fn a_crash_before_the_command_was_proposed_does_not_prevent_its_skip() {
 async fn a_replica_that_was_removed_learns_of_the_skip_again() {
     for is_fenced in [false, true] {
         let (mut cluster, command) = Cluster::poisoned().await;
-        let (group, node) = (cluster.group(1), NodeId(3));
+        let group = cluster.group(1);
+        let node = NodeId(3);
         group.skip(&command, false).await.unwrap();
         sleep(Duration::from_secs(5)).await;
         assert_eq!(group.fence_for(node), None, "it is a voter");
@@ -403,7 +406,8 @@ async fn a_snapshot_carries_the_decision() {
     cluster.group(1).skip(&command, false).await.unwrap();
     cluster.words(3).await;
     let upto = cluster.group(3).save_snapshot().await.unwrap();
-    let (store, only_snapshot) = (&mut cluster.stores.get_mut(&3).unwrap().1, MemorySnapshots::new());
+    let store = &mut cluster.stores.get_mut(&3).unwrap().1;
+    let only_snapshot = MemorySnapshots::new();
     only_snapshot.store_chunk(GROUP, upto, 0, store.read_chunk(GROUP, upto, 0, 1 << 20).unwrap()).unwrap();
     *store = only_snapshot;
     cluster.restart_all(|| words(true)).await;

@@ -40,7 +40,8 @@ async fn node(settings: &str) -> ! {
     let [id, directory, addresses @ ..] = &settings.lines().collect::<Vec<_>>()[..] else {
         panic!("{settings}")
     };
-    let (id, directory) = (id.parse::<usize>().unwrap(), Path::new(directory));
+    let id = id.parse::<usize>().unwrap();
+    let directory = Path::new(directory);
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     tracing::subscriber::set_global_default(log.finish()).unwrap();
     let owner = Owner { cluster: ClusterId::from_name("poison"), node: NodeId(id as u64) };

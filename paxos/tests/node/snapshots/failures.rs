@@ -83,7 +83,8 @@ async fn a_pending_snapshot_request_fails_when_the_store_is_poisoned() {
     let mut cluster = Cluster::start_with_snapshots(config).await;
     let (leader, follower) = leave_behind(&mut cluster).await;
     let third = (1..=3).find(|node| ![leader, follower].contains(node)).unwrap();
-    let (group, store) = (cluster.group(leader), cluster.snapshots[&leader].clone());
+    let group = cluster.group(leader);
+    let store = cluster.snapshots[&leader].clone();
     let gate = store.hold_saves();
     write(&group, 200..201).await;
     let asks = async {

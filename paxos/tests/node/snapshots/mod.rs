@@ -48,7 +48,8 @@ async fn local_list(group: &Group) -> String {
 
 /// Crashes a follower and makes the other nodes trim the entries that it lacks.
 async fn leave_behind(cluster: &mut Cluster) -> (u64, u64) {
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     write(&cluster.group(leader), 0..10).await;
     cluster.crash(follower).await;
     write(&cluster.group(leader), 10..200).await;

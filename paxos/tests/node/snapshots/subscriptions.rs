@@ -13,8 +13,9 @@ use crate::cluster::{Cluster, text};
 
 /// The entries from `from` to the end of the log, which must be consecutive.
 async fn entries(group: &Group, from: Slot) -> Vec<AppliedEntry> {
-    let (last, mut subscription, mut all) =
-        (group.read_barrier().await.unwrap(), group.subscribe(from), Vec::new());
+    let last = group.read_barrier().await.unwrap();
+    let mut subscription = group.subscribe(from);
+    let mut all = Vec::new();
     while from.plus(all.len() as u64) <= last {
         all.extend(subscription.next().await.unwrap());
     }
@@ -27,7 +28,8 @@ async fn entries(group: &Group, from: Slot) -> Vec<AppliedEntry> {
 async fn every_node_returns_each_command_once_from_any_slot_after_failovers() {
     let mut cluster = Cluster::start_with(eager()).await;
     for round in 0..3 {
-        let (leader, follower) = (cluster.leader().await, cluster.group(cluster.follower().await));
+        let leader = cluster.leader().await;
+        let follower = cluster.group(cluster.follower().await);
         write(&follower, round * 400..round * 400 + 399).await;
         // The follower does not learn that its command was chosen, and sends it again.
         cluster.network.cut_link(leader, follower.node().0);

@@ -23,7 +23,8 @@ async fn a_restarted_node_catches_up_from_a_snapshot_while_writes_continue() {
     let writer = tokio::spawn(async move { write(&group, 200..500).await });
     cluster.start_node(follower).await;
     writer.await.unwrap();
-    let (group, behind) = (cluster.group(leader), cluster.group(follower));
+    let group = cluster.group(leader);
+    let behind = cluster.group(follower);
     catches_up(&behind, &group).await;
     assert_eq!(local_list(&behind).await, local_list(&group).await);
     let metrics = behind.metrics();

@@ -192,8 +192,8 @@ fn replica(node: u64, bounds: &Bounds, before: Option<&ModelNode>) -> Replica {
 impl ModelNode {
     /// A fresh node on which its commands have been proposed.
     pub(crate) fn new(node: u64, bounds: &Bounds) -> Self {
-        let (proposals, has_witness) =
-            (bounds.proposals.get(node as usize - 1).copied().unwrap_or(0), bounds.has_witness);
+        let proposals = bounds.proposals.get(node as usize - 1).copied().unwrap_or(0);
+        let has_witness = bounds.has_witness;
         let mut model_node = Self {
             node,
             replica: replica(node, bounds, None),

@@ -79,7 +79,8 @@ impl Cluster {
     }
 
     pub(super) async fn start(&mut self, id: u64) {
-        let (machine, node) = (self.machines.entry(id).or_default(), NodeId(id));
+        let machine = self.machines.entry(id).or_default();
+        let node = NodeId(id);
         let context = Context { node, oracle: self.oracle.clone(), conditions: machine.conditions.clone() };
         let memory = Memory::open(&machine.disk, Owner { cluster: ClusterId(1), node }).unwrap();
         let builder = Node::builder(Disk::new(memory, context.clone()), self.network.transport(node))

@@ -63,7 +63,8 @@ impl Oracle {
     }
 
     pub(super) fn enacted(&self, group: GroupId, membership: Membership) {
-        let (voters, max) = (membership.voters().count(), self.lock().max_voters);
+        let voters = membership.voters().count();
+        let max = self.lock().max_voters;
         self.require(voters <= max, || format!("group {group} has {voters} voters"));
         self.with(group, |history| history.memberships.insert(membership.version, membership));
     }

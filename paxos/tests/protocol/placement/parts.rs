@@ -141,8 +141,8 @@ impl Host for Context {
         let fits = self.conditions().capacity.is_none_or(|capacity| self.replicas() <= capacity);
         self.oracle.require(fits || !is_new, || format!("node {} has no space for group {group}", self.node));
         let ledger = Ledger { group, oracle: self.oracle.clone(), applied: Slot::ZERO, length: 0 };
-        let (mut members, oracle) =
-            (origin.start(node, group, ledger).await?.membership(), self.oracle.clone());
+        let mut members = origin.start(node, group, ledger).await?.membership();
+        let oracle = self.oracle.clone();
         members.mark_changed();
         tokio::spawn(async move {
             while members.changed().await.is_ok() {

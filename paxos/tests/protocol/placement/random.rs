@@ -46,7 +46,8 @@ async fn run() {
     cluster.settle().await;
     cluster.join(1..=6).await;
     cluster.verify().await;
-    let (map, copies) = (cluster.local_map(), cluster.oracle.lock().copies);
+    let map = cluster.local_map();
+    let copies = cluster.oracle.lock().copies;
     assert_eq!(map.waiting, None);
     for entry in map.groups.values() {
         let used: BTreeSet<_> = entry.voters.iter().map(|node| &map.nodes[node].zone).collect();

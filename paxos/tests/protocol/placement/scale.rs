@@ -20,7 +20,8 @@ fn is_large() -> bool {
 
 /// Runs `change`, and returns how many replicas it has caused to be copied.
 async fn copies_for(cluster: &mut Cluster, change: impl AsyncFnOnce(&mut Cluster)) -> usize {
-    let (oracle, before) = (cluster.oracle.clone(), cluster.oracle.lock().copies);
+    let oracle = cluster.oracle.clone();
+    let before = cluster.oracle.lock().copies;
     let copies = || oracle.lock().copies - before;
     let thrashing = async {
         while copies() <= MAX_COPIES {

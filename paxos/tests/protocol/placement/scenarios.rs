@@ -253,7 +253,8 @@ fn an_idle_cluster_quiesces() {
 fn invalid_requests_are_rejected_with_advice() {
     simulate(11, async || {
         let cluster = Cluster::new(1).bootstrap(1).await;
-        let (placement, before) = (cluster.placement(2), cluster.local_map());
+        let placement = cluster.placement(2);
+        let before = cluster.local_map();
         let mut even = Policy::default();
         even.voters = 4;
         for (result, advice) in [

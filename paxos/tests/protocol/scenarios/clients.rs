@@ -3,7 +3,8 @@ use super::*;
 #[test]
 fn equal_commands_from_two_nodes_are_both_applied() {
     let mut rig = led_by(1, 3);
-    let (one, other) = (rig.propose(2, b"same"), rig.propose(3, b"same"));
+    let one = rig.propose(2, b"same");
+    let other = rig.propose(3, b"same");
     rig.pass(1_000);
     assert!(happened(&rig, one) && happened(&rig, other));
     assert_eq!(rig.applied(1), ["same", "same"]);
@@ -35,7 +36,8 @@ fn oversized_commands_are_rejected_and_empty_ones_are_accepted() {
     let config = Config { max_command_bytes: 3, ..Config::default() };
     let mut rig = Rig::with(3, config);
     rig.elect(1);
-    let (large, empty) = (rig.propose(2, b"four"), rig.propose(2, b""));
+    let large = rig.propose(2, b"four");
+    let empty = rig.propose(2, b"");
     rig.pass(500);
     assert_eq!(rig.ending(large), Some(Ending::Rejected(Rejection::TooLarge)));
     assert!(happened(&rig, empty));

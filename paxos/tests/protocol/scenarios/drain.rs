@@ -259,7 +259,8 @@ mod ending {
         let mut rig = led_by(1, 3);
         let ballot = rig.status(1).leader.expect("node 1 leads");
         let message = Message::Drain { ballot, number: 1 };
-        let (from, to) = (1, 3);
+        let from = 1;
+        let to = 3;
         rig.deliver(Packet { from, to, message });
         let refused = rig.propose(3, b"refused");
         assert!(rejected_as_leaving(&rig, refused));

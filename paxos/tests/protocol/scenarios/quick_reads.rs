@@ -29,7 +29,8 @@ fn outputs(replica: &mut Replica, millis: u64, input: Input) -> Vec<Output> {
 }
 
 fn hear(replica: &mut Replica, millis: u64, node: u64, message: Message) -> Vec<Output> {
-    let (from, storage) = (NodeId(node), StorageId(node));
+    let from = NodeId(node);
+    let storage = StorageId(node);
     outputs(replica, millis, Input::Message { from, storage, message })
 }
 

@@ -167,7 +167,8 @@ fn a_member_that_first_starts_while_the_group_is_quiesced_receives_the_membershi
 #[test]
 fn a_connected_member_that_cannot_reply_keeps_the_group_active() {
     let mut rig = watched(4);
-    let (node, address) = (NodeId(2), String::from("elsewhere"));
+    let node = NodeId(2);
+    let address = String::from("elsewhere");
     rig.change(1, &[Change::SetAddress { node, address }], false);
     rig.pass(500);
     rig.isolate(4);

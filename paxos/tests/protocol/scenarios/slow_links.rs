@@ -138,7 +138,8 @@ fn a_catch_up_under_load_ends_with_a_voter_that_is_sent_entries_again() {
         rig.pass(STEP);
     };
     (0..200).for_each(|_| write(&mut rig));
-    let (sent, written) = (rig.shaped_bytes(1, 3) + rig.shaped_bytes(2, 3), 100 * 50_000 + 200 * 20_000);
+    let sent = rig.shaped_bytes(1, 3) + rig.shaped_bytes(2, 3);
+    let written = 100 * 50_000 + 200 * 20_000;
     assert!(sent <= written * 11 / 10, "{sent} bytes were sent for {written}");
     let before = rig.transcript().len();
     (0..20).for_each(|_| write(&mut rig));

@@ -198,7 +198,8 @@ impl Translator<'_> {
                 format!("(let ({bindings}) {})", term(body, sort))
             }
             Expression::ForAll(..) => {
-                let (mut variables, mut body) = (Vec::new(), expression);
+                let mut variables = Vec::new();
+                let mut body = expression;
                 while let Expression::ForAll(variable, inner) = body {
                     variables.push((char::from(variable.letter), self.0.sorts[variable.sort]));
                     body = inner;

@@ -311,7 +311,8 @@ mod tls {
     #[tokio::test]
     #[ignore = "slow"]
     async fn failover_works_over_tls_and_clients_without_a_trusted_certificate_are_refused() {
-        let (nodes, clients) = (authority(), authority());
+        let nodes = authority();
+        let clients = authority();
         let security = Security::tls(credentials("127.0.0.1", &nodes, &[&nodes]), None, true).unwrap();
         let replicas = three_replicas(security, server(credentials("127.0.0.1", &nodes, &[&clients]))).await;
         let plaintext = seeded(&replicas[&NodeId(1)].address);
@@ -326,7 +327,8 @@ mod tls {
 
     #[tokio::test]
     async fn a_client_certificate_is_not_accepted_from_a_peer() {
-        let (nodes, clients) = (authority(), authority());
+        let nodes = authority();
+        let clients = authority();
         // Two setups: nodes and clients share a CA and only node certificates have the required name, or
         // clients have their own CA, which the CA file for peers also lists.
         for (issuer, name, expected) in

@@ -32,7 +32,8 @@ async fn start(id: u64, listen: &str) -> Node {
 async fn a_copy_is_refused_and_stops_sending_while_the_original_continues() {
     let (mut one, mut two) = two_nodes(|_| {}).await;
     let copy = start(2, "127.0.0.1:0").await;
-    let (first, second) = (one.address(), two.address());
+    let first = one.address();
+    let second = two.address();
     copy.joins(&[(1, &first), (2, &second)]);
     copy.reports_a_duplicate_of(2).await;
     assert_eq!(copy.tcp.send(NodeId(1), &frame(2, CLUSTER, 1, 1)), Err(SendError::UnknownPeer));
@@ -71,7 +72,8 @@ async fn a_node_with_the_same_id_and_another_disk_is_refused_but_not_called_a_co
 async fn a_copy_cannot_replace_a_node_that_is_down() {
     let mut one = start(1, "127.0.0.1:0").await;
     let original = start(2, &format!("127.0.0.1:{}", paxos_testkit::free_ports(1)[0])).await;
-    let (first, second) = (one.address(), original.address());
+    let first = one.address();
+    let second = original.address();
     let members = [(1, first.as_str()), (2, second.as_str())];
     one.joins(&members);
     assert_eq!(one.next().await, Incoming::Connected(NodeId(2)));
@@ -96,7 +98,8 @@ async fn a_node_that_has_moved_is_accepted_by_a_peer_with_its_old_address() {
     let nobody = free_address().await;
     let moved = start(2, "127.0.0.1:0").await;
     one.knows(2, nobody);
-    let (first, second) = (one.address(), moved.address());
+    let first = one.address();
+    let second = moved.address();
     moved.joins(&[(1, &first), (2, &second)]);
     let news = frame(2, CLUSTER, 1, 1);
     let sent = async {
@@ -127,7 +130,8 @@ async fn a_caller_of_the_first_release_is_not_mistaken_for_an_upgraded_node() {
 
 #[tokio::test]
 async fn run_ids_show_whether_two_addresses_lead_to_one_process() {
-    let (one, other) = (start(1, "127.0.0.1:0").await, start(1, "127.0.0.1:0").await);
+    let one = start(1, "127.0.0.1:0").await;
+    let other = start(1, "127.0.0.1:0").await;
     let run = async |address: String| tcp::who_is_at(&address, TIMEOUT).await.unwrap().run;
     let port = one.tcp.local_addr().port();
     let found = run(one.address()).await;

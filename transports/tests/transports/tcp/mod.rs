@@ -418,7 +418,8 @@ async fn a_frame_larger_than_the_queue_is_sent_alone() {
 
 #[tokio::test]
 async fn bytes_are_counted_for_a_peer_that_connected_before_it_was_known() {
-    let (mut one, mut two) = (Node::start(1, CLUSTER, |_| {}).await, Node::start(2, CLUSTER, |_| {}).await);
+    let mut one = Node::start(1, CLUSTER, |_| {}).await;
+    let mut two = Node::start(2, CLUSTER, |_| {}).await;
     let sent = frame(1, CLUSTER, 1, 100);
     one.knows(2, two.address());
     assert_eq!(one.next().await, Incoming::Connected(NodeId(2)));

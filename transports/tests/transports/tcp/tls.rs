@@ -72,7 +72,8 @@ async fn connected(one: &mut Node, two: &mut Node) {
 async fn frames_of_any_size_pass_without_plaintext_connections() {
     let authority = authority();
     let [first, second] = [required(&authority), required(&authority)];
-    let (mut one, mut two) = (start(1, &first).await, start(2, &second).await);
+    let mut one = start(1, &first).await;
+    let mut two = start(2, &second).await;
     connected(&mut one, &mut two).await;
     for (number, bytes) in [0, 1, 16 << 10, 100_000, 5 << 20, 7].into_iter().enumerate() {
         let sent = frame(1, CLUSTER, number as u64, bytes);
@@ -84,7 +85,8 @@ async fn frames_of_any_size_pass_without_plaintext_connections() {
 
 #[tokio::test]
 async fn untrusted_callers_get_no_introduction_when_tls_is_required() {
-    let (ours, others) = (authority(), authority());
+    let ours = authority();
+    let others = authority();
     let security = required(&ours);
     let two = start(2, &security).await;
 
@@ -127,7 +129,8 @@ async fn a_cluster_migrates_to_tls_node_by_node() {
     let authority = authority();
     let preferred = || Security::tls(credentials(&authority, &["127.0.0.1"]), None, false).unwrap();
     let plain = Security::default();
-    let (mut one, mut two) = (start(1, &plain).await, start(2, &plain).await);
+    let mut one = start(1, &plain).await;
+    let mut two = start(2, &plain).await;
     connected(&mut one, &mut two).await;
     // Each node dials the other on two lanes, and both ends of these four connections are counted.
     until(|| plain.plaintext_connections() == 8).await;
@@ -140,7 +143,8 @@ async fn a_cluster_migrates_to_tls_node_by_node() {
         (required(&authority), required(&authority), true),
     ];
     for (first, second, is_encrypted) in steps {
-        let (mut one, mut two) = (start(1, &first).await, start(2, &second).await);
+        let mut one = start(1, &first).await;
+        let mut two = start(2, &second).await;
         connected(&mut one, &mut two).await;
         let sent = frame(1, CLUSTER, 1, 100);
         one.tcp.send(NodeId(2), &sent).unwrap();
@@ -164,14 +168,16 @@ async fn until(is_so: impl Fn() -> bool) {
 
 #[tokio::test]
 async fn credentials_reload_while_in_use_and_invalid_files_are_rejected() {
-    let (old, new) = (authority(), authority());
+    let old = authority();
+    let new = authority();
     let directory = tempfile::tempdir().unwrap();
     let at = directory.path();
     write(at, &old, &["127.0.0.1"], |params| params.not_after = date_time_ymd(2090, 1, 1));
     let served = Credentials::load(files(at)).unwrap();
     let expiry = served.expiry();
     let two = start(2, &Security::tls(served.clone(), None, true).unwrap()).await;
-    let (with_old, with_new) = (required(&old), required(&new));
+    let with_old = required(&old);
+    let with_new = required(&new);
     let is_let_in = async |security: &Security| security.introduction(&two.address(), TIMEOUT).await.is_ok();
     assert!(is_let_in(&with_old).await && !is_let_in(&with_new).await);
     assert_eq!(served.reload(), Ok(false));

@@ -22,7 +22,8 @@ const REJECTED: &str = "rejected-journal";
 /// Truncates the newest journal to its longest prefix that fjall accepts. The format is private, so this
 /// bisects with a scratch database.
 pub(super) fn truncate(directory: &Path) -> io::Result<()> {
-    let (journal, scratch) = (newest(directory)?, directory.join("scratch"));
+    let journal = newest(directory)?;
+    let scratch = directory.join("scratch");
     let accepts = |len| -> io::Result<bool> {
         let _ = fs::remove_dir_all(&scratch);
         drop(Database::builder(&scratch).open().map_err(to_io)?);
@@ -33,7 +34,8 @@ pub(super) fn truncate(directory: &Path) -> io::Result<()> {
             Err(error) => Err(to_io(error)),
         }
     };
-    let (mut accepted, mut rejected) = (0, journal.metadata()?.len() + 1);
+    let mut accepted = 0;
+    let mut rejected = journal.metadata()?.len() + 1;
     while rejected - accepted > 1 {
         let middle = accepted.midpoint(rejected);
         if accepts(middle)? { accepted = middle } else { rejected = middle }
@@ -65,7 +67,8 @@ mod tests {
     #[test]
     fn a_hole_in_an_unsynced_batch_loses_only_that_batch() {
         let directory = tempfile::tempdir().unwrap();
-        let (synced, torn) = (BlobId::new(0, 1), BlobId::new(0, 2));
+        let synced = BlobId::new(0, 1);
+        let torn = BlobId::new(0, 2);
         let store = FjallBlobs::open(directory.path()).unwrap();
         store.put(&[(synced, b"synced")]).unwrap();
         store.sync().unwrap();

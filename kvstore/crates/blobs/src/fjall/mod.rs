@@ -208,7 +208,8 @@ impl BlobStore for FjallBlobs {
     }
 
     fn delete(&self, ids: &[BlobId]) -> io::Result<()> {
-        let (mut batch, mut garbage) = (self.database.batch(), 0);
+        let mut batch = self.database.batch();
+        let mut garbage = 0;
         for key in ids.iter().copied().map(to_key) {
             // A corrupt index must not prevent the deletion.
             garbage += u64::from(self.blobs.size_of(key).ok().flatten().unwrap_or(0));

@@ -93,7 +93,8 @@ impl File {
 fn split(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let end = offset + len as u64;
     (offset - offset % PAGE_BYTES..end).step_by(PAGE_BYTES as usize).map(move |page| {
-        let (from, to) = (page.max(offset), end.min(page + PAGE_BYTES));
+        let from = page.max(offset);
+        let to = end.min(page + PAGE_BYTES);
         (page, (from - page) as usize, (from - offset) as usize..(to - offset) as usize)
     })
 }

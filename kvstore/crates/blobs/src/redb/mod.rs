@@ -213,7 +213,9 @@ mod tests {
         let blob = |number| contents(id(number), 9_000);
         for writes in (0..120).step_by(7) {
             let disk = Disk(Arc::default(), Arc::default());
-            let (store, mut stored, mut synced) = (disk.open(writes), 0, 0);
+            let store = disk.open(writes);
+            let mut stored = 0;
+            let mut synced = 0;
             let error = loop {
                 let Err(error) = store.put(&[(id(stored), &blob(stored))]).and_then(|()| {
                     stored += 1;

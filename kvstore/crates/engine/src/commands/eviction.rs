@@ -26,7 +26,8 @@ fn evict(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     }
     let may_evict =
         |record: &Record| record.revision() <= revision && (!needs_ttl || record.expires_at().is_some());
-    let (before, mut evicted) = (ctx.store().share(), 0);
+    let before = ctx.store().share();
+    let mut evicted = 0;
     for victims in victims.chunk_by(|one, next| one.database == next.database) {
         ctx.in_database(victims[0].database, |ctx| {
             evicted +=
@@ -45,7 +46,8 @@ fn remove(ctx: &mut Context<'_>, victims: &[Victim], may_evict: impl Fn(&Record)
     if let Some(tracker) = ctx.store().accesses() {
         tracker.prefetch(victims.iter().map(|victim| (victim.database, victim.hash)));
     }
-    let (mut evicted, mut key) = (0, Vec::new());
+    let mut evicted = 0;
+    let mut key = Vec::new();
     for victim in victims {
         let Some(record) =
             ctx.keyspace().by_hash(victim.slot, victim.hash).filter(|record| may_evict(record))

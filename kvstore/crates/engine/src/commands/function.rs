@@ -67,7 +67,8 @@ fn function<const IS_IDEMPOTENT: bool>(
     operands: Operands<'_>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    let (name, functions) = (subcommand("function", SUBCOMMANDS, &operands)?, ctx.store().functions.clone());
+    let name = subcommand("function", SUBCOMMANDS, &operands)?;
+    let functions = ctx.store().functions.clone();
     let words: Vec<_> = operands.clone().collect();
     let changed = match (name, &words[..]) {
         ("load", [_, options @ .., source]) => {
@@ -179,7 +180,8 @@ fn sync(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 fn inspect(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (name, functions) = (subcommand("function", SUBCOMMANDS, &operands)?, &ctx.store().functions);
+    let name = subcommand("function", SUBCOMMANDS, &operands)?;
+    let functions = &ctx.store().functions;
     operands.next();
     match name {
         "dump" => {
@@ -200,7 +202,8 @@ fn write_words(reply: &mut BytesMut, words: &[&str]) {
 }
 
 fn list(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (mut pattern, mut with_code) = (None, false);
+    let mut pattern = None;
+    let mut with_code = false;
     while let Some(option) = operands.next() {
         if is(option, "WITHCODE") && !with_code {
             with_code = true;

@@ -98,7 +98,9 @@ fn version(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome 
 }
 
 fn tick(ctx: &mut Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (clock, mut removed, mut hashes) = (ctx.clock(), 0, Vec::new());
+    let clock = ctx.clock();
+    let mut removed = 0;
+    let mut hashes = Vec::new();
     let databases: Vec<u8> = ctx.store().databases().map(|(number, _)| number).collect();
     for database in databases {
         ctx.in_database(database, |ctx| {

@@ -20,7 +20,8 @@ fn publish<const IS_SHARDED: bool>(
     mut operands: Operands<'_>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    let (channel, message) = (operands.required()?, operands.required()?);
+    let channel = operands.required()?;
+    let message = operands.required()?;
     ctx.publish(IS_SHARDED, channel, message);
     reply_integer(reply, ctx.behavior().counts_script_publish)
 }

@@ -49,8 +49,10 @@ fn swapdb(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         let number = integer_in::<i32>(operand);
         number.ok_or_else(|| invalid(format!("invalid {which} DB index")))
     };
-    let (one, other) = (number(operands.required()?, "first")?, number(operands.required()?, "second")?);
-    let (one, other) = (existing_database(one)?, existing_database(other)?);
+    let one = number(operands.required()?, "first")?;
+    let other = number(operands.required()?, "second")?;
+    let one = existing_database(one)?;
+    let other = existing_database(other)?;
     ctx.store_mut().swap(one, other)?;
     let other = other.to_string();
     ctx.notify_reset(Change {

@@ -77,7 +77,9 @@ fn srem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 fn smove(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (from, to, name) = (operands.required()?, operands.required()?, operands.required()?);
+    let from = operands.required()?;
+    let to = operands.required()?;
+    let name = operands.required()?;
     let is_member = ctx.set_members(from)?.contains(name);
     // Redis checks the type of the destination only if the source exists.
     if ctx.get(from).is_some() {
@@ -138,13 +140,15 @@ fn sscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         return write_page(ctx, reply, 0, [].into_iter());
     };
     let scan = scan.with(ctx, operands, "SSCAN")?;
-    let (members, mut page) = (Set::of(record.tables(ctx.pins())), scan.page(ctx));
+    let members = Set::of(record.tables(ctx.pins()));
+    let mut page = scan.page(ctx);
     let found: Vec<_> = members.walk(scan.position(), |at, name| page.choose(at, name, 0)).collect();
     write_page(ctx, reply, page.finish()?, found.into_iter())
 }
 
 fn spop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, wanted) = (operands.required()?, operands.next());
+    let key = operands.required()?;
+    let wanted = operands.next();
     if operands.next().is_some() {
         return Err(CommandError::Syntax);
     }
@@ -175,7 +179,8 @@ fn spop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 fn srandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, wanted) = (operands.required()?, operands.next());
+    let key = operands.required()?;
+    let wanted = operands.next();
     if operands.next().is_some() {
         return Err(CommandError::Syntax);
     }

@@ -23,9 +23,13 @@ const CONSUMER_OPERATIONS: [Opcode; 6] =
 
 fn configure(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let mut number = || integer_in::<u64>(operands.required()?).ok_or(CommandError::NotAnInteger);
-    let (revision, group, max_memory, max_value_bytes) = (number()?, number()?, number()?, number()?);
+    let revision = number()?;
+    let group = number()?;
+    let max_memory = number()?;
+    let max_value_bytes = number()?;
     let patterns = str::from_utf8(operands.required()?).map_err(|_| Malformed)?.into();
-    let (name, now) = (stream_name(ctx.store().shards, group as usize).ok_or(Malformed)?, ctx.time()?);
+    let name = stream_name(ctx.store().shards, group as usize).ok_or(Malformed)?;
+    let now = ctx.time()?;
     if revision > ctx.store().changes.settings_revision {
         let store = ctx.store_mut();
         store.changes.settings_revision = revision;

@@ -54,7 +54,8 @@ impl Dispatch for Dispatcher {
 
 #[inline(never)]
 fn record_accesses(ctx: &Context<'_>, operation: &Operation, operands: Operands<'_>) {
-    let (keys, record) = (operation.command.keys, |key| ctx.record_access(key, operation.is_write()));
+    let keys = operation.command.keys;
+    let record = |key| ctx.record_access(key, operation.is_write());
     if keys == Keys::ONE {
         operands.take(1).for_each(record);
     } else if !keys.is_none() {

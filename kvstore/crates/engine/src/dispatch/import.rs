@@ -88,7 +88,8 @@ fn apply(
     // Stop once 1/16 of the budget is spent, so that each command has nearly a full budget to itself.
     let min_budget = ctx.budget() - ctx.budget() / 16;
     while let Some(sequence) = operands.next() {
-        let (sequence, command) = (unsigned(sequence)?, operands.required()?);
+        let sequence = unsigned(sequence)?;
+        let command = operands.required()?;
         if sequence < import.next {
             continue;
         }

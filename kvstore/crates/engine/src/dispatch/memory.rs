@@ -182,7 +182,8 @@ fn make_room(ctx: &mut Context<'_>, limit: &mut MemoryLimit, mut used: u64) -> u
         && ctx.store().import().is_none()
         && let Some((database, record)) = ctx.store().victim(limit.evictable, |end| ctx.random_below(end))
     {
-        let (key, is_expired) = (record.key().to_vec(), record.is_expired(ctx.clock()));
+        let key = record.key().to_vec();
+        let is_expired = record.is_expired(ctx.clock());
         ctx.in_database(database, |ctx| {
             ctx.keyspace_mut().take(&key);
             if is_expired { ctx.notify_expired(&key) } else { ctx.notify_evicted(&key) }

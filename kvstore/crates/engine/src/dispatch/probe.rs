@@ -81,7 +81,8 @@ impl Wait {
 /// The value of the last occurrence of the `XREAD` or `XREADGROUP` option `name`. Skips the values of other
 /// options, which could be mistaken for `name`.
 fn stream_option<'a>(args: Args<'a>, name: &str) -> Option<&'a [u8]> {
-    let (mut at, mut found) = (1, None);
+    let mut at = 1;
+    let mut found = None;
     while at < args.len() && !is(args.get(at), "STREAMS") {
         if is(args.get(at), name) {
             found = Some(args.get(at + 1));

@@ -33,7 +33,8 @@ register! {
 const OPCODES: usize = 1024;
 
 static BY_OPCODE: [Option<&Operation>; OPCODES] = {
-    let (mut table, mut file) = ([None; OPCODES], 0);
+    let mut table = [None; OPCODES];
+    let mut file = 0;
     while file < FILES.len() {
         let mut operations = FILES[file];
         while let [operation, rest @ ..] = operations {

@@ -44,7 +44,8 @@ fn exec(
     let functions = ctx.store().functions.clone();
     let outcome = ctx.atomically(|ctx| {
         for Queued { operation, database, operands } in commands {
-            let (mut own, touched_before) = (reply.split_off(reply.len()), touched);
+            let mut own = reply.split_off(reply.len());
+            let touched_before = touched;
             ctx.in_database(database, |ctx| {
                 touched += touched_bytes(ctx, operands.clone());
                 ctx.charge(cost::COMMAND, 1);
@@ -80,7 +81,8 @@ fn are_unchanged(ctx: &Context<'_>, operands: &mut Operands<'_>) -> Outcome<bool
     for _ in 0..integer(operands.required()?)? {
         let database =
             u8::try_from(integer(operands.required()?)?).map_err(|_| CommandError::NotAnInteger)?;
-        let (key, revision) = (operands.required()?, operands.required()?);
+        let key = operands.required()?;
+        let revision = operands.required()?;
         let current = ctx.store().get(database, key).map_or(0, Record::revision);
         if u64::try_from(integer(revision)?) != Ok(current) {
             return Ok(false);
@@ -138,7 +140,8 @@ mod tests {
     #[test]
     fn a_transaction_whose_reply_is_too_large_is_rolled_back() {
         let mut store = store_before_v4();
-        let (grow, get) = (encoded(SETRANGE, &["k", "15000000", "x"]), encoded(GET, &["k"]));
+        let grow = encoded(SETRANGE, &["k", "15000000", "x"]);
+        let get = encoded(GET, &["k"]);
         let operands = [&b"0"[..], &grow, &get, &get, &get, &get, &get];
         let error = execute(&mut context(&mut store), EXEC, &operands).unwrap_err().to_string();
         assert!(error.contains("nothing of it has happened"), "{error}");

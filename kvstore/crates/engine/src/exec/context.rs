@@ -79,7 +79,8 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn for_query(store: &'a Store, header: Header, seed: u64) -> Self {
-        let (access, random) = (Access::Shared(Cow::Borrowed(store)), Cell::new(mix(seed)));
+        let access = Access::Shared(Cow::Borrowed(store));
+        let random = Cell::new(mix(seed));
         let meter = Meter::new(store.behavior().limits.cost_units);
         Self {
             access,
@@ -137,8 +138,8 @@ impl<'a> Context<'a> {
         if self.is_read_only {
             return work(self);
         }
-        let (savepoint, recorded) =
-            (self.store_mut().begin(), self.events.as_ref().map_or(0, |events| events.len()));
+        let savepoint = self.store_mut().begin();
+        let recorded = self.events.as_ref().map_or(0, |events| events.len());
         let outcome = work(self);
         if outcome.is_ok() {
             self.store_mut().commit(savepoint);
@@ -159,7 +160,8 @@ impl<'a> Context<'a> {
             return work(self);
         }
         let size = |Totals { keys, bytes, .. }| keys * KEY_BYTES + bytes;
-        let (before, budget) = (size(self.store().totals()), self.budget());
+        let before = size(self.store().totals());
+        let budget = self.budget();
         let result = work(self);
         let growth = size(self.store().totals()).saturating_sub(before);
         let cost = self.cost(cost::ALLOCATED_BYTES, growth as usize);
@@ -626,7 +628,8 @@ impl<'a> Context<'a> {
         if let Some(events) = self.events.as_mut().filter(|events| events.classes.intersects(class)) {
             // Expiry is not caused by the client whose command happens to notice it.
             let client = self.header.client.filter(|_| class != Classes::EXPIRED);
-            let (database, key) = (self.header.database, Bytes::copy_from_slice(key));
+            let database = self.header.database;
+            let key = Bytes::copy_from_slice(key);
             events.push(Event::Key { class, name, database, key, client });
         }
     }

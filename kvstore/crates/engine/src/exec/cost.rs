@@ -202,7 +202,8 @@ impl Meter {
     /// Deducts the cost of `items`, down to zero. Fails if the budget did not cover it.
     #[inline]
     pub(crate) fn charge(&self, price: Price, items: usize, version: ClusterVersion) -> Result<(), Overrun> {
-        let (cost, before) = (price.total(items, version), self.remaining());
+        let cost = price.total(items, version);
+        let before = self.remaining();
         self.set_remaining(before.saturating_sub(cost));
         // The kinds of overrun differ for no good reason, but the differences are replicated behavior.
         let is_covered = match price.overrun {

@@ -163,7 +163,8 @@ impl EventBuffer {
     /// Wakes the readers of the change stream `name`.
     pub(crate) fn push_change_stream(&mut self, name: &[u8]) {
         if self.classes.intersects(Classes::CHANGE_STREAM) {
-            let (class, key) = (Classes::CHANGE_STREAM, Bytes::copy_from_slice(name));
+            let class = Classes::CHANGE_STREAM;
+            let key = Bytes::copy_from_slice(name);
             self.push(Event::Key { class, name: "changes", database: 0, key, client: None });
         }
     }

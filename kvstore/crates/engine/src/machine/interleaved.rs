@@ -63,7 +63,8 @@ impl InterleavedReads {
     #[cold]
     pub(super) fn run_after(&self, tag: u64, store: &Store, lookups: &LookupCounters) {
         let Some(reads) = lock(&self.0).get(&(tag & !POSITION_MASK)).cloned() else { return };
-        let (Reads { queue, eager_bytes }, position) = (&mut *lock(&reads), tag as u16);
+        let Reads { queue, eager_bytes } = &mut *lock(&reads);
+        let position = tag as u16;
         let max_eager_bytes = MAX_EAGER_BYTES + queue.len() * EAGER_BYTES_PER_READ;
         let first = queue.partition_point(|(after, _)| *after < position);
         for (_, read) in queue.range_mut(first..).take_while(|(after, _)| *after == position) {

@@ -84,7 +84,8 @@ impl State {
     /// rejected while memory is free.
     fn is_close_to(self, target: MemoryLimit) -> bool {
         let Some(current) = self.limit else { return false };
-        let (below, above) = (target.ceiling.saturating_sub(self.used) / 8, target.total / 256);
+        let below = target.ceiling.saturating_sub(self.used) / 8;
+        let above = target.total / 256;
         let max_credit = target.credit.saturating_mul(2).saturating_add_unsigned(above);
         (current.total, current.evictable) == (target.total, target.evictable)
             && (target.ceiling - below..=target.ceiling + below.max(above)).contains(&current.ceiling)

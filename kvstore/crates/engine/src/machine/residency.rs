@@ -63,7 +63,8 @@ impl<'a> Call<'a> {
 
     /// Tests the records of the declared keys that exist.
     fn all_records<'s>(&self, store: &'s Store, mut test: impl FnMut(&'s Record) -> bool) -> bool {
-        let (keyspace, keys) = (store.database(self.header.database), self.operation.command.keys);
+        let keyspace = store.database(self.header.database);
+        let keys = self.operation.command.keys;
         let passes = |key: &[u8]| keyspace.get(key).is_none_or(&mut test);
         if keys == Keys::ONE {
             return self.operands.clone().take(1).all(passes);

@@ -33,7 +33,8 @@ pub struct BackupRecord<'a> {
 /// noun phrase that names what this release does not support.
 pub fn restore_record(store: &mut Store, record: &BackupRecord<'_>) -> Result<(), String> {
     let BackupRecord { kind, is_continuation, database, revision, expires_at, key, value } = *record;
-    let (clock, current_revision) = (store.clock(), store.revision());
+    let clock = store.clock();
+    let current_revision = store.revision();
     if database >= DATABASES {
         return Err(format!("a database {database}"));
     }
@@ -62,7 +63,8 @@ pub fn try_restore_record(store: &mut Store, record: &BackupRecord<'_>) -> io::R
 }
 
 fn execute_all(ctx: &mut Context<'_>, commands: &[u8]) -> Outcome {
-    let (mut buffer, mut parser) = (commands.to_vec(), Parser::new(kvstore_resp::Limits::NONE));
+    let mut buffer = commands.to_vec();
+    let mut parser = Parser::new(kvstore_resp::Limits::NONE);
     parser.parse(&mut buffer).map_err(|error| CommandError::Verbatim(error.to_string()))?;
     (0..parser.len()).try_for_each(|index| {
         Dispatcher.call(ctx, &mut parser.command(index, &buffer).from(0), &mut BytesMut::new())

@@ -272,10 +272,12 @@ pub(super) fn read(
 
 fn read_first(from: &mut Reader<impl Read>, mut store: Store) -> io::Result<Store> {
     let revision = from.take_u64()?;
-    let (keys, nodes) = (from.take_u64()?, from.take_u64()?);
+    let keys = from.take_u64()?;
+    let nodes = from.take_u64()?;
     for _ in 0..keys {
         let revision = from.take_u64()?;
-        let (key, value) = (from.take_string()?, from.take_string()?);
+        let key = from.take_string()?;
+        let value = from.take_string()?;
         store.database_mut(0).insert(&key, &value, revision);
     }
     read_nodes(from, nodes, &mut store)?;
@@ -298,10 +300,12 @@ fn read_sections(
     store.shards = u16::try_from(from.take_u64()?)
         .map(Shards::new)
         .map_err(|_| invalid("invalid number of groups in the snapshot"))?;
-    let (clock, revision) = (from.take_u64()?, from.take_u64()?);
+    let clock = from.take_u64()?;
+    let revision = from.take_u64()?;
     store.set_clock_and_revision(clock, revision);
     loop {
-        let (kind, count) = (from.take_u64()?, from.take_u64()?);
+        let kind = from.take_u64()?;
+        let count = from.take_u64()?;
         match kind {
             END => return Ok(store),
             DATABASE => {
@@ -313,7 +317,8 @@ fn read_sections(
             SETTINGS => read_settings(from, count, &mut store)?,
             SCRIPTS => {
                 for _ in 0..count {
-                    let (used, text) = (from.take_u64()?, from.take_string()?);
+                    let used = from.take_u64()?;
+                    let text = from.take_string()?;
                     store.scripts.add(&text, used, None);
                 }
             }
@@ -354,12 +359,16 @@ fn read_database(
     keyspace: &mut Keyspace,
     mut stubs: Option<&mut StubReader>,
 ) -> io::Result<()> {
-    let (mut loader, mut key, mut value) = (Loader::new(keyspace), Vec::new(), Vec::new());
+    let mut loader = Loader::new(keyspace);
+    let mut key = Vec::new();
+    let mut value = Vec::new();
     for _ in 0..keys {
-        let (revision, expires_at) = (from.take_u64()?, from.take_u64()?);
+        let revision = from.take_u64()?;
+        let expires_at = from.take_u64()?;
         let expires_at = Some(expires_at).filter(|expires_at| *expires_at > 0);
         from.take_string_into(&mut key)?;
-        let (kind, keyspace) = (from.take_u64()?, &mut *loader.keyspace);
+        let kind = from.take_u64()?;
+        let keyspace = &mut *loader.keyspace;
         if let Some(stubs) = stubs.as_deref_mut().filter(|_| kind == STUB) {
             // The stub of a collection grows with it, and may exceed the limit for strings.
             let len = from.take_u64()? as usize;
@@ -397,11 +406,13 @@ fn sealing<'a>(disk: Option<&'a Disk>) -> impl FnMut(usize) -> Option<&'a Disk> 
 }
 
 fn read_sparse_string(from: &mut Reader<impl Read>, disk: Option<&Disk>) -> io::Result<StringBuf> {
-    let (len, mut string) = (from.take_length()?, StringBuf::default());
+    let len = from.take_length()?;
+    let mut string = StringBuf::default();
     string.pad(len);
     let mut add = sealing(disk);
     for _ in 0..from.take_u64()? {
-        let (offset, piece) = (from.take_length()?, from.take_string()?);
+        let offset = from.take_length()?;
+        let piece = from.take_string()?;
         if offset + piece.len() > len {
             return Err(invalid("a piece of a string in the snapshot lies beyond its end"));
         }
@@ -414,13 +425,15 @@ fn read_sparse_string(from: &mut Reader<impl Read>, disk: Option<&Disk>) -> io::
 }
 
 fn read_tables(from: &mut Reader<impl Read>, kind: Kind, disk: Option<&Disk>) -> io::Result<Tables> {
-    let (mut tables, mut add) = (Tables::new(kind), sealing(disk));
+    let mut tables = Tables::new(kind);
+    let mut add = sealing(disk);
     if from.take_u64()? != kind.tables() as u64 {
         return Err(invalid("a value in the snapshot has an unknown layout: upgrade this node"));
     }
     for table in 0..kind.tables() {
         for _ in 0..from.take_u64()? {
-            let (key, value) = (from.take_string()?, from.take_string()?);
+            let key = from.take_string()?;
+            let value = from.take_string()?;
             tables[table].push(&key, &value);
             if let Some(disk) = add(key.len() + value.len()) {
                 tables.seal(disk);
@@ -448,7 +461,8 @@ fn read_changes(from: &mut Reader<impl Read>, streams: u64) -> io::Result<Change
         max_memory: from.take_u64()?,
         max_value_bytes: from.take_u64()?,
     };
-    let (revision, name) = (from.take_u64()?, from.take_string()?);
+    let revision = from.take_u64()?;
+    let name = from.take_string()?;
     if from.take_u64()? != u64::from(Kind::Stream.number()) {
         return Err(invalid("the change stream in the snapshot is not a stream"));
     }

@@ -216,8 +216,10 @@ impl Machine {
         prepare(buffer);
         // Reads are registered before their writes are proposed.
         let has_reads = !self.interleaved.is_empty();
-        let (mut budget, has_caught_up) = (self.reply_budget, self.has_caught_up.get());
-        let (revision, publisher) = (self.store.revision(), self.feed.publisher());
+        let mut budget = self.reply_budget;
+        let has_caught_up = self.has_caught_up.get();
+        let revision = self.store.revision();
+        let publisher = self.feed.publisher();
         for commands in chosen.commands.chunks(PREFETCH_BATCH) {
             if commands.len() > 1 {
                 let keys = || commands.iter().filter_map(|command| likely_key(&command.payload));
@@ -359,7 +361,8 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (tracker, disk) = (self.store.tracker.clone(), self.store.database(0).disk().cloned());
+        let tracker = self.store.tracker.clone();
+        let disk = self.store.database(0).disk().cloned();
         self.tier.iter_mut().for_each(Tier::begin_restore);
         // Free the old state first, so that a node never needs memory for both. A machine whose restore
         // fails is not used again.

@@ -90,7 +90,8 @@ impl Tier {
         applied: Slot,
     ) -> Result<Box<dyn SnapshotSource>, MachineError> {
         self.check_writable()?;
-        let (index, header) = (self.index.clone(), encode_header(applied, self.provenance));
+        let index = self.index.clone();
+        let header = encode_header(applied, self.provenance);
         Ok(Box::new(Checkpoint { begun: index.begin(), index, header, store: store.clone() }))
     }
 

@@ -11,7 +11,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 /// Like [`matches()`], but deducts its work from `steps` and returns `None` if they run out. A step takes
 /// about a nanosecond.
 pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut u64) -> Option<bool> {
-    let (mut at_pattern, mut at_text) = (0, 0);
+    let mut at_pattern = 0;
+    let mut at_text = 0;
     // Where to resume after a mismatch: after the last star, one byte further in the text.
     let mut retry: Option<(usize, usize)> = None;
     loop {

@@ -128,7 +128,8 @@ impl<'a, A: Fn(usize) -> &'a [u8]> Call<'_, A> {
 
     /// The position and the flags of each key, in no particular order.
     pub fn keys(&self) -> impl Iterator<Item = (usize, KeyFlags)> {
-        let (keys, specs) = (self.command.keys, self.specs);
+        let keys = self.command.keys;
+        let specs = self.specs;
         let flags = move |position| specs.others.filter(|_| position != keys.first).unwrap_or(specs.first);
         let positions = keys.positions(self.len, &self.argument);
         positions.map(move |position| (position, flags(position))).filter(|(_, flags)| *flags != NOT_KEY)

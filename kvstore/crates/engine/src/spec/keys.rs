@@ -86,7 +86,8 @@ impl Keys {
         let (first, end, step) = if self.count_at > 0 {
             let count = (self.count_at < len).then(|| argument(self.count_at)).and_then(number::integer);
             let count = count.and_then(|count| usize::try_from(count).ok());
-            let (first, step) = (self.count_at + 1, self.step.max(1));
+            let first = self.count_at + 1;
+            let step = self.step.max(1);
             (first, first.saturating_add(count.unwrap_or_default().saturating_mul(step)).min(len), step)
         } else if self.has_streams {
             let first = streams(len, &argument);
@@ -110,7 +111,8 @@ impl Keys {
 /// The position of the destination key of `SORT` or `GEORADIUS`. Skips the values of other options, which
 /// could be mistaken for `STORE`.
 fn stored<'a>(options_at: usize, len: usize, argument: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
-    let (mut at, mut found) = (options_at, None);
+    let mut at = options_at;
+    let mut found = None;
     while at < len {
         let option = argument(at);
         if is(option, "STORE") || is(option, "STOREDIST") {
@@ -145,7 +147,8 @@ mod tests {
     #[test]
     fn keys_are_found_wherever_a_command_has_them() {
         let keys = |keys: Keys, line: &str| {
-            let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
+            let mut buffer = format!("{line}\r\n").into_bytes();
+            let mut parser = Parser::default();
             parser.parse(&mut buffer).unwrap();
             let found = keys.of(parser.command(0, &buffer));
             found.map(|key| String::from_utf8_lossy(key).into_owned()).collect::<Vec<_>>().join(" ")

@@ -205,7 +205,8 @@ impl Shard {
     pub(super) fn touch(&mut self, id: KeyId, is_read: bool, keys: u64) {
         let aging = self.aging;
         let (count, is_news) = if let Some(entry) = self.entry_mut(id.tag(), id.tag()) {
-            let (before, period) = (aging.usage(*entry).count, entry.accessed / REPORT_TICKS);
+            let before = aging.usage(*entry).count;
+            let period = entry.accessed / REPORT_TICKS;
             let count = aging.incremented(before);
             *entry = Entry { tag_and_count: id.tag() << 8 | u32::from(count), accessed: aging.now };
             (count, count > before || period != aging.now / REPORT_TICKS)
@@ -254,7 +255,8 @@ impl Shard {
     }
 
     fn replace_coldest(&mut self, new: Entry) {
-        let (aging, index) = (self.aging, self.index(new.tag()));
+        let aging = self.aging;
+        let index = self.index(new.tag());
         let entries = self.buckets.get_mut(index).into_iter().flat_map(|bucket| &mut bucket.0);
         if let Some(coldest) = entries.max_by_key(|entry| aging.coldness(**entry)) {
             *coldest = new;

@@ -253,7 +253,8 @@ impl Chunks {
         chunks.pad(take_number(from)? as usize);
         chunks.digest = take_number(from)?;
         for _ in 0..take_number(from)? {
-            let (index, page) = (take_number(from)? as usize, Page::read_stub(stubs, from)?);
+            let index = take_number(from)? as usize;
+            let page = Page::read_stub(stubs, from)?;
             if index >= chunks.len.div_ceil(CHUNK_BYTES) || page.len() != CHUNK_BYTES {
                 return Err(malformed());
             }
@@ -272,7 +273,8 @@ impl Chunks {
             if *self.piece(range.clone(), &Pins::default()) == *new {
                 continue;
             }
-            let (index, start) = (range.start / CHUNK_BYTES, range.start % CHUNK_BYTES);
+            let index = range.start / CHUNK_BYTES;
+            let start = range.start % CHUNK_BYTES;
             let end = start + new.len();
             let blocks = start - start % BLOCK_BYTES..end.next_multiple_of(BLOCK_BYTES);
             let digest =
@@ -301,7 +303,8 @@ impl Chunks {
     /// [`Record::value`](super::Record::value), whose signature requires it.
     pub(super) fn contiguous(&self) -> &[u8] {
         self.contiguous.get_or_init(|| {
-            let (pins, mut bytes) = (Pins::bulk(), Vec::with_capacity(self.len));
+            let pins = Pins::bulk();
+            let mut bytes = Vec::with_capacity(self.len);
             split_at_chunks(0..self.len).for_each(|range| bytes.extend_from_slice(&self.piece(range, &pins)));
             bytes.into()
         })

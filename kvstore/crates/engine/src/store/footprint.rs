@@ -37,7 +37,9 @@ impl Record {
     /// The bytes that this key counts for in `used_memory`, including its entries in the indexes.
     #[inline]
     pub(crate) fn footprint(&self) -> u64 {
-        let (key, value, kind) = (self.key().len(), self.value_bytes(), self.kind());
+        let key = self.key().len();
+        let value = self.value_bytes();
+        let kind = self.kind();
         let (expiry, expiry_index) = match self.expires_at() {
             Some(_) => (EXPIRY_BYTES, table_footprint(1, 2 + EXPIRY_BYTES + key)),
             None => (0, 0),

@@ -42,7 +42,9 @@ impl Functions {
         libraries: impl IntoIterator<Item = Outcome<Arc<FunctionLibrary>>>,
     ) -> Outcome<Self> {
         let mut contents = Contents { revision, digest: mix(revision), ..Contents::default() };
-        let (mut source_bytes, mut loaded_bytes, mut load_steps) = (0, 0, 0);
+        let mut source_bytes = 0;
+        let mut loaded_bytes = 0;
+        let mut load_steps = 0;
         for library in libraries {
             let library = library?;
             source_bytes += library.source().len();

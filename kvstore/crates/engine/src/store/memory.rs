@@ -42,7 +42,8 @@ impl MemoryLimit {
 
     /// Updates the credit after the group's memory has changed from `before` to `after`.
     pub(crate) const fn settle(&mut self, before: u64, after: u64, carried: u64) {
-        let (freed, created) = (before.saturating_sub(after), after.saturating_sub(before + carried));
+        let freed = before.saturating_sub(after);
+        let created = after.saturating_sub(before + carried);
         self.credit = self.credit.saturating_add_unsigned(freed).saturating_sub_unsigned(created);
     }
 

@@ -207,7 +207,9 @@ impl Record {
         revision: u64,
         work: impl FnOnce(&mut Tables) -> T,
     ) -> T {
-        let (hash, kind, expires_at) = (self.hash, self.kind(), self.expires_at());
+        let hash = self.hash;
+        let kind = self.kind();
+        let expires_at = self.expires_at();
         // Move the trees out: a second reference would make every write copy its path through them.
         let trees = self.trees_mut().map(|(_, trees)| Tables::of(mem::take(trees)));
         let mut tables = trees.unwrap_or_else(|| self.to_tables());

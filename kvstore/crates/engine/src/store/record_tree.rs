@@ -218,7 +218,8 @@ impl Tree {
 
     /// Iterates over the records whose hash is at least `hash`.
     pub(super) fn walk(&self, hash: u64) -> Walk<'_> {
-        let (mut tree, mut unvisited) = (self, Vec::new());
+        let mut tree = self;
+        let mut unvisited = Vec::new();
         let name = HashedKey { hash, key: &[] };
         loop {
             match tree {

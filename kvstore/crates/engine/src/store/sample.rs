@@ -66,7 +66,8 @@ impl Store {
             let first = random(HASH_SLOTS.into()) as u16;
             oldest((first..HASH_SLOTS).chain(0..first).flat_map(|slot| keyspace.walk(slot, 0)))
         } else {
-            let (index, pins) = (keyspace.expiry_index(), Pins::default());
+            let index = keyspace.expiry_index();
+            let pins = Pins::default();
             let first = random(index.len());
             let keys = (first..index.len()).chain(0..first).filter_map(|at| index.key_at(at, &pins));
             // The index also has the hashes in which only fields expire.

@@ -216,9 +216,11 @@ mod tests {
     #[ignore = "slow"]
     fn colliding_keys_are_found_after_their_neighbours_are_removed() {
         for (first, last) in [(0, 3), (7, 29), (20, 40), (1, 39)] {
-            let (mut slot, mut model) = (HashSlot::default(), BTreeMap::new());
+            let mut slot = HashSlot::default();
+            let mut model = BTreeMap::new();
             for index in 0..12_000_u64 {
-                let (hash, key) = (index % 40, format!("{index:05}"));
+                let hash = index % 40;
+                let key = format!("{index:05}");
                 slot.replace(record(hash, &key, index));
                 model.insert((hash, key), index);
             }

@@ -172,7 +172,8 @@ impl Store {
     pub fn swap_keys(&mut self, other: &mut Self) {
         mem::swap(&mut self.space, &mut other.space);
         mem::swap(&mut self.others, &mut other.others);
-        let (clock, revision) = (self.clock(), self.revision());
+        let clock = self.clock();
+        let revision = self.revision();
         self.set_clock_and_revision(other.clock(), other.revision());
         other.set_clock_and_revision(clock, revision);
     }
@@ -336,7 +337,8 @@ impl Store {
         if self.space.has_undo_log() {
             return Err(CommandError::invalid("SWAPDB cannot be part of a transaction or a script"));
         }
-        let (low, high) = (one.min(other), one.max(other));
+        let low = one.min(other);
+        let high = one.max(other);
         if low < high {
             let moved = mem::take(self.database_mut(high));
             *self.database_mut(high) = mem::replace(self.database_mut(low), moved);

@@ -166,7 +166,8 @@ impl<'a> Iterator for Packed<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut rest = self.0;
-        let (rows, bytes) = (take_varint(&mut rest)? as usize, take_varint(&mut rest)? as usize);
+        let rows = take_varint(&mut rest)? as usize;
+        let bytes = take_varint(&mut rest)? as usize;
         let (run, rest) = rest.split_at_checked(bytes)?;
         self.0 = rest;
         Some((rows, run))

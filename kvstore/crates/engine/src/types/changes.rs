@@ -71,7 +71,8 @@ fn capacity(store: &Store) -> usize {
 
 /// Adds a change to those of the current log entry, if the stream is on.
 pub(crate) fn stage(store: &mut Store, change: Change<'_>) {
-    let (capacity, revision) = (capacity(store), store.revision());
+    let capacity = capacity(store);
+    let revision = store.revision();
     let Some(stream) = &mut store.changes.stream else { return };
     stream.staged.count += 1;
     if stream.staged.bytes.len() <= capacity {
@@ -93,7 +94,8 @@ pub(crate) fn stage_key(store: &mut Store, event: &'static str, database: u8, ke
         && record.kind() == Kind::String
         && record.string_len() as u64 <= settings.max_value_bytes
     {
-        let (record, pins) = (record.clone(), Pins::default());
+        let record = record.clone();
+        let pins = Pins::default();
         return stage(store, Change { value: Some(&record.string(&pins).read_all()), ..change });
     }
     stage(store, change);
@@ -101,7 +103,8 @@ pub(crate) fn stage_key(store: &mut Store, event: &'static str, database: u8, ke
 
 /// Moves the staged changes into the stream. If they alone exceed its capacity, they only use up their IDs.
 pub(crate) fn commit(store: &mut Store) {
-    let (capacity, revision) = (capacity(store), store.revision());
+    let capacity = capacity(store);
+    let revision = store.revision();
     let Some(stream) = store.changes.stream.as_mut().filter(|stream| stream.staged.count > 0) else { return };
     let Staged { mut bytes, count } = mem::take(&mut stream.staged);
     stream.modify(revision, |tables| {
@@ -127,7 +130,8 @@ pub(crate) fn commit(store: &mut Store) {
 
 /// Applies a capacity that may have been lowered.
 pub(crate) fn trim(store: &mut Store) {
-    let (capacity, revision) = (capacity(store), store.revision());
+    let capacity = capacity(store);
+    let revision = store.revision();
     if let Some(stream) = &mut store.changes.stream {
         stream.modify(revision, |tables| trim_to(&mut StreamMut(tables), capacity));
     }
@@ -135,7 +139,8 @@ pub(crate) fn trim(store: &mut Store) {
 
 fn trim_to(writer: &mut StreamMut<'_>, capacity: usize) {
     let Some(excess @ 1..) = writer.entries_bytes().checked_sub(capacity) else { return };
-    let (entries, mut left) = (writer.view().entries(), excess + MAX_TRIM_SLACK_BYTES.min(capacity / 16));
+    let entries = writer.view().entries();
+    let mut left = excess + MAX_TRIM_SLACK_BYTES.min(capacity / 16);
     let oldest = entries.sizes(0..entries.len()).take_while(|size| {
         let is_needed = left > 0;
         left = left.saturating_sub(*size);
@@ -159,7 +164,8 @@ pub(crate) fn configure(store: &mut Store, settings: ChangeSettings, name: &str,
         }
         Changes { stream, epoch, .. } => {
             *epoch = now.max(epoch.saturating_add(1));
-            let (mut tables, mut metadata) = (Tables::new(Kind::Stream), Metadata::default());
+            let mut tables = Tables::new(Kind::Stream);
+            let mut metadata = Metadata::default();
             metadata.last = Id::new(*epoch, 0);
             StreamMut(&mut tables).set_metadata(&metadata);
             *stream = Some(Box::new(ChangeStream::new(settings, name.as_bytes(), tables, revision)));

@@ -132,7 +132,8 @@ impl<'a> Dictionary<'a> {
         from: u64,
         mut choose: impl FnMut(u64, Row<'_>) -> Choice<T>,
     ) -> impl Iterator<Item = (Row<'a>, T)> {
-        let (hash_bytes, unused_bits) = (self.hash_bytes(), u64::BITS - POSITION_BITS);
+        let hash_bytes = self.hash_bytes();
+        let unused_bits = u64::BITS - POSITION_BITS;
         let first = (from << unused_bits).to_be_bytes();
         let start =
             if self.is_small || from == 0 { 0 } else { self.rows.find(&first).unwrap_or_else(|at| at) };
@@ -185,7 +186,8 @@ impl DictionaryMut<'_> {
     /// Sets the value of a member. Returns whether the member is new.
     pub(super) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
         let members = self.view();
-        let (key, was_small) = (members.key(name), members.is_small);
+        let key = members.key(name);
+        let was_small = members.is_small;
         let is_new = match was_small.then(|| members.find(&key)) {
             None => self.0[MEMBERS].set(&key, value),
             Some(Ok(at)) => {
@@ -204,7 +206,8 @@ impl DictionaryMut<'_> {
     /// Removes a member and returns whether it existed. If it did not, the tables are not marked as changed.
     pub(super) fn remove(&mut self, name: &[u8]) -> bool {
         let members = self.view();
-        let (found, was_small) = (members.find(&members.key(name)), members.is_small);
+        let found = members.find(&members.key(name));
+        let was_small = members.is_small;
         if let Ok(at) = found {
             self.0[MEMBERS].remove(at..at + 1);
             self.reencode(was_small);
@@ -258,7 +261,8 @@ mod tests {
 
     /// The members returned by a full scan with the given page size and no concurrent writes.
     fn scanned(members: Dictionary<'_>, page: usize) -> Vec<Vec<u8>> {
-        let (mut found, mut from) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut from = 0;
         loop {
             let rest: Vec<_> = members
                 .walk(from, |cursor, _| Choice::Take(cursor))

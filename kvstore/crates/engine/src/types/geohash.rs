@@ -122,7 +122,8 @@ impl Point {
     /// The distance in meters.
     pub(crate) fn distance(self, other: Self) -> f64 {
         let half_sine = |one: f64, other: f64| libm::sin((radians(other) - radians(one)) / 2.0);
-        let (u, v) = (half_sine(self.latitude, other.latitude), half_sine(self.longitude, other.longitude));
+        let u = half_sine(self.latitude, other.latitude);
+        let v = half_sine(self.longitude, other.longitude);
         if v == 0.0 {
             return latitude_distance(self.latitude, other.latitude);
         }
@@ -155,9 +156,12 @@ impl Polygon {
 
     /// The mean of the vertices in space, projected to the surface. Distances are measured from it.
     pub(crate) fn center(&self) -> Point {
-        let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+        let mut x = 0.0;
+        let mut y = 0.0;
+        let mut z = 0.0;
         for vertex in &self.0 {
-            let (longitude, latitude) = (radians(vertex.longitude), radians(vertex.latitude));
+            let longitude = radians(vertex.longitude);
+            let latitude = radians(vertex.latitude);
             x += libm::cos(latitude) * libm::cos(longitude);
             y += libm::cos(latitude) * libm::sin(longitude);
             z += libm::sin(latitude);

@@ -152,10 +152,11 @@ impl HashMut<'_> {
 
     /// Stores a field. Returns whether it is new, counting an expired field as absent.
     pub(crate) fn insert(&mut self, field: Field<'_>) -> bool {
-        let (Field { name, value, expires_at }, clock) = (field, self.clock);
+        let Field { name, value, expires_at } = field;
+        let clock = self.clock;
         let before = self.stored_field(name);
-        let (was_live, old) =
-            (before.is_some_and(|old| old.is_live(clock)), before.and_then(|old| old.expires_at));
+        let was_live = before.is_some_and(|old| old.is_live(clock));
+        let old = before.and_then(|old| old.expires_at);
         if let Some(old) = old {
             self.tables[FIELD_EXPIRY_TABLE].unset(&index_key(old, name));
         }

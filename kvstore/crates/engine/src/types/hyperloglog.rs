@@ -191,7 +191,9 @@ fn unpack_runs(mut runs: &[u8]) -> Outcome<Vec<u8>> {
 /// Updates the sparse encoding for a raised register, splitting and merging runs exactly as Redis does.
 /// Returns `None` if the sketch must become dense.
 fn raise_sparse(mut runs: Vec<u8>, index: usize, value: u8) -> Option<Vec<u8>> {
-    let (mut before, mut at, mut first) = (0, 0, 0);
+    let mut before = 0;
+    let mut at = 0;
+    let mut first = 0;
     let (run, bytes) = loop {
         let (run, bytes) = Run::first(&runs[at..])?;
         if index < first + run.registers {
@@ -279,7 +281,9 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut factor, mut sum, mut before) = (1.0, x, f64::NAN);
+    let mut factor = 1.0;
+    let mut sum = x;
+    let mut before = f64::NAN;
     while sum != before {
         x *= x;
         before = sum;
@@ -294,7 +298,9 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut factor, mut sum, mut before) = (1.0, 1.0 - x, f64::NAN);
+    let mut factor = 1.0;
+    let mut sum = 1.0 - x;
+    let mut before = f64::NAN;
     while sum != before {
         x = x.sqrt();
         before = sum;

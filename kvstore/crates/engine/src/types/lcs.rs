@@ -20,7 +20,8 @@ impl Subsequence {
         let mut lengths = vec![0_u32; other.len()];
         let mut at = 0;
         for byte in one {
-            let (mut before, mut left) = (0, 0);
+            let mut before = 0;
+            let mut left = 0;
             for (length, other_byte) in lengths.iter_mut().zip(other) {
                 let above = *length;
                 *length = if byte == other_byte { before + 1 } else { above.max(left) };
@@ -36,9 +37,11 @@ impl Subsequence {
     /// The matches, from last to first.
     pub(crate) fn matches(&self, one: &[u8], other: &[u8]) -> Vec<Match> {
         let mut matches = Vec::new();
-        let (mut row, mut column) = (one.len(), other.len());
+        let mut row = one.len();
+        let mut column = other.len();
         while row > 0 && column > 0 {
-            let (last_row, last_column) = (row, column);
+            let last_row = row;
+            let last_column = column;
             while row > 0 && column > 0 && one[row - 1] == other[column - 1] {
                 row -= 1;
                 column -= 1;

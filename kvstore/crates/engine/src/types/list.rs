@@ -103,7 +103,8 @@ impl ListMut<'_> {
 
     /// Adds elements at one end, one after the other.
     pub(crate) fn push<'e>(&mut self, end: End, elements: impl Iterator<Item = &'e [u8]> + Clone) -> Work {
-        let (table, count) = (&mut self.0[ELEMENTS], elements.clone().count());
+        let table = &mut self.0[ELEMENTS];
+        let count = elements.clone().count();
         if !is_rebuild_faster(table.len(), count) {
             for element in elements {
                 table.insert(if end == End::Left { 0 } else { table.len() }, b"", element);

@@ -57,7 +57,9 @@ impl LongDouble {
             };
         }
         let down = bits - 64;
-        let (whole, rest, half) = (mantissa >> down, mantissa & ((1 << down) - 1), 1_u128 << (down - 1));
+        let whole = mantissa >> down;
+        let rest = mantissa & ((1 << down) - 1);
+        let half = 1_u128 << (down - 1);
         let is_up = rest > half || rest == half && (lost || whole & 1 == 1);
         let exponent = exponent + down as i32;
         match (whole as u64).checked_add(u64::from(is_up)) {
@@ -118,8 +120,11 @@ impl LongDouble {
 /// Parses digits with an optional decimal point and an optional `e` exponent.
 fn decimal(text: &[u8]) -> Option<LongDouble> {
     let (digits, exponent) = with_exponent(text, b'e')?;
-    let (mut mantissa, mut power, mut lost) = (0_u128, exponent, false);
-    let (mut has_point, mut any) = (false, false);
+    let mut mantissa = 0_u128;
+    let mut power = exponent;
+    let mut lost = false;
+    let mut has_point = false;
+    let mut any = false;
     for byte in digits {
         match byte {
             b'0'..=b'9' if mantissa < u128::MAX / 16 => {
@@ -172,8 +177,11 @@ fn decimal(text: &[u8]) -> Option<LongDouble> {
 /// Parses hexadecimal digits with an optional point and an optional `p` exponent.
 fn hexadecimal(text: &[u8]) -> Option<LongDouble> {
     let (digits, exponent) = with_exponent(text, b'p')?;
-    let (mut mantissa, mut power, mut lost) = (0_u128, exponent, false);
-    let (mut has_point, mut any) = (false, false);
+    let mut mantissa = 0_u128;
+    let mut power = exponent;
+    let mut lost = false;
+    let mut has_point = false;
+    let mut any = false;
     for byte in digits {
         match char::from(*byte).to_digit(16) {
             Some(digit) if mantissa < u128::MAX / 32 => {
@@ -197,7 +205,8 @@ fn with_exponent(text: &[u8], letter: u8) -> Option<(&[u8], i32)> {
     let Some(at) = text.iter().position(|byte| byte.eq_ignore_ascii_case(&letter)) else {
         return Some((text, 0));
     };
-    let (digits, exponent) = (&text[..at], &text[at + 1..]);
+    let digits = &text[..at];
+    let exponent = &text[at + 1..];
     let (negative, magnitude) = match exponent {
         [sign @ (b'-' | b'+'), magnitude @ ..] => (*sign == b'-', magnitude),
         magnitude => (false, magnitude),
@@ -240,7 +249,9 @@ const fn shift_rounded(number: u128, power: u32) -> u128 {
     if power == 0 {
         return number;
     }
-    let (whole, rest, half) = (number >> power, number & ((1 << power) - 1), 1 << (power - 1));
+    let whole = number >> power;
+    let rest = number & ((1 << power) - 1);
+    let half = 1 << (power - 1);
     if rest > half || rest == half && whole & 1 == 1 { whole + 1 } else { whole }
 }
 
@@ -250,7 +261,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn sum(one: &str, other: &str) -> Option<String> {
-        let (one, other) = (LongDouble::parse(one.as_bytes())?, LongDouble::parse(other.as_bytes())?);
+        let one = LongDouble::parse(one.as_bytes())?;
+        let other = LongDouble::parse(other.as_bytes())?;
         one.plus(other).map(|sum| sum.to_string())
     }
 

@@ -410,7 +410,8 @@ impl<'a> Stream<'a> {
     pub(crate) fn metadata(self) -> Metadata {
         let metadata = self.0.table(GROUPS).get(METADATA).unwrap_or_default();
         let [millis, number, deleted_millis, deleted_number, added, owners] = decoded(metadata);
-        let (last, deleted) = (Id::new(millis, number), Id::new(deleted_millis, deleted_number));
+        let last = Id::new(millis, number);
+        let deleted = Id::new(deleted_millis, deleted_number);
         Metadata { last, deleted, added, owners }
     }
 
@@ -510,8 +511,8 @@ impl StreamMut<'_> {
     }
 
     pub(crate) fn set_metadata(&mut self, metadata: &Metadata) {
-        let ([millis, number], [deleted_millis, deleted_number]) =
-            (metadata.last.numbers(), metadata.deleted.numbers());
+        let [millis, number] = metadata.last.numbers();
+        let [deleted_millis, deleted_number] = metadata.deleted.numbers();
         let metadata = [millis, number, deleted_millis, deleted_number, metadata.added, metadata.owners];
         self.0[GROUPS].set(METADATA, &encoded(metadata));
     }

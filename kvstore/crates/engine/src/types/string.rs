@@ -13,7 +13,8 @@ pub(crate) fn substring(len: usize, first: i64, last: i64) -> Range<usize> {
     }
     let len = len as i64;
     let resolved = |position: i64| if position < 0 { (len + position).max(0) } else { position };
-    let (first, last) = (resolved(first), resolved(last).min(len - 1));
+    let first = resolved(first);
+    let last = resolved(last).min(len - 1);
     if first > last { 0..0 } else { first as usize..last as usize + 1 }
 }
 
@@ -92,7 +93,8 @@ impl Bitwise {
         result.pad(longest.len());
         let shortest = others.last().unwrap_or(longest);
         let end = if self == Self::And { shortest.len() } else { longest.len() };
-        let (mut bytes, mut repeated) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut repeated = Vec::new();
         let counts_bits = self == Self::One || self.singles_out_first();
         for (offset, piece) in longest.pieces(0..end) {
             (*piece).clone_into(&mut bytes);

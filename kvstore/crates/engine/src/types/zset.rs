@@ -120,7 +120,8 @@ impl<'a> SortedSet<'a> {
         if score_at(0) == score_at(self.len().saturating_sub(1)) {
             return self.before_at_lowest_score(name, or_equal);
         }
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             if self.at(middle).is_some_and(|(member, _)| member < name || or_equal && member == name) {
@@ -381,9 +382,11 @@ mod tests {
 
     /// The members returned by a full scan whose pages have at least nine members.
     fn found_by_scan(zset: SortedSet<'_>) -> Model {
-        let (mut found, mut next) = (Model::new(), Some(0));
+        let mut found = Model::new();
+        let mut next = Some(0);
         while let Some(from) = next.take() {
-            let (mut last, mut count) = (from, 0);
+            let mut last = from;
+            let mut count = 0;
             let page = zset.walk(from, |cursor, _| {
                 if count >= 9 && cursor != last {
                     next = Some(cursor);
@@ -399,7 +402,8 @@ mod tests {
     }
 
     fn check(tables: &Tables, model: &Model) -> Result<(), TestCaseError> {
-        let (zset, members) = (SortedSet::of(tables.view()), in_order(model));
+        let zset = SortedSet::of(tables.view());
+        let members = in_order(model);
         prop_assert!(zset.iter().eq(members.iter().copied()));
         prop_assert_eq!(&found_by_scan(zset), model);
         let third = members.len() / 3..members.len();

@@ -652,7 +652,9 @@ impl Parser<'_> {
         let line = self.tokens.line;
         let table = self.emit(Op::Table { list: 0, fields: 0 });
         self.tokens.expect("{")?;
-        let (mut stored, mut pending, mut fields) = (0_u32, 0_u16, 0_u16);
+        let mut stored = 0_u32;
+        let mut pending = 0_u16;
+        let mut fields = 0_u16;
         while !self.tokens.is("}") {
             let is_named =
                 matches!(self.tokens.current, Token::Name(_)) && *self.tokens.peek()? == Token::Sign("=");

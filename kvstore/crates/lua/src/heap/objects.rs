@@ -172,7 +172,8 @@ impl<N: Copy> Heap<N> {
     pub(crate) fn set_baseline(&mut self) -> usize {
         // A function reaches a table only through an upvalue, so other tables are garbage and need no copy.
         let cells = self.cells.slots().to_vec();
-        let (mut tables, mut reached) = (BTreeMap::new(), cells.clone());
+        let mut tables = BTreeMap::new();
+        let mut reached = cells.clone();
         while let Some(value) = reached.pop() {
             if let Value::Table(id) = value
                 && !self.table(id).frozen

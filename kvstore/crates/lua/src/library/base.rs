@@ -184,7 +184,8 @@ fn give_outcome(m: &mut Machine<'_>, at: usize, outcome: Result<usize, Value>) -
 }
 
 fn raw_equal(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (one, other) = (check::any(m, arguments, 0)?, check::any(m, arguments, 1)?);
+    let one = check::any(m, arguments, 0)?;
+    let other = check::any(m, arguments, 1)?;
     if let (Value::String(one), Value::String(other)) = (one, other) {
         m.heap.budget.charge_scan(one.len().min(other.len()))?;
     }
@@ -200,7 +201,8 @@ fn raw_get(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 
 fn raw_set(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let table = check::table(m, arguments, 0)?;
-    let (key, value) = (check::any(m, arguments, 1)?, check::any(m, arguments, 2)?);
+    let key = check::any(m, arguments, 1)?;
+    let value = check::any(m, arguments, 2)?;
     m.heap.charge_for_key(key)?;
     operators::set_raw(m, table, key, value)?;
     m.give(Value::Table(table))

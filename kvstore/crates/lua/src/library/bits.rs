@@ -50,7 +50,8 @@ fn shift(
     arguments: Arguments,
     function: impl Fn(i32, u32) -> i32,
 ) -> Result<usize, Fault> {
-    let (shifted, by) = (bits(m, arguments, 0)?, bits(m, arguments, 1)?);
+    let shifted = bits(m, arguments, 0)?;
+    let by = bits(m, arguments, 1)?;
     m.give_number(f64::from(function(shifted, by as u32 & 31)))
 }
 

@@ -146,7 +146,8 @@ fn quote(out: &mut Vec<u8>, text: &[u8]) {
 pub(super) fn format(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let template = check::text(m, arguments, 0)?;
     let mut out = Vec::new();
-    let (mut at, mut place) = (0, 0);
+    let mut at = 0;
+    let mut place = 0;
     while at < template.len() {
         let rest = &m.heap.strings.get(template)[at..];
         let literal = rest.iter().position(|byte| *byte == b'%').unwrap_or(rest.len());

@@ -102,7 +102,8 @@ fn fill_all(heap: &mut Heap, environment: Environment, dialect: Dialect) -> Resu
     heap.set_named(names, b"_G", Value::Table(names))?;
     reject_missing_names(heap, names)?;
     // Each run replaces the contents of these two tables.
-    let (keys, arguments) = (heap.new_table(0, 0)?, heap.new_table(0, 0)?);
+    let keys = heap.new_table(0, 0)?;
+    let arguments = heap.new_table(0, 0)?;
     if environment != Environment::Function {
         heap.set_named(names, b"KEYS", Value::Table(keys))?;
         heap.set_named(names, b"ARGV", Value::Table(arguments))?;

@@ -64,7 +64,8 @@ impl<'t> Matcher<'t> {
     pub(super) fn matches(&mut self, from: usize) -> Result<Option<usize>, Failure> {
         self.captures.clear();
         self.choices.clear();
-        let (mut pattern, mut text) = (0, from);
+        let mut pattern = 0;
+        let mut text = from;
         loop {
             self.budget.steps(1)?;
             if pattern == self.pattern.len() {

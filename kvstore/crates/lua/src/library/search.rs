@@ -30,7 +30,8 @@ pub(super) fn find(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, F
         m.push(Value::Number(found.to as f64));
         return Ok(push_captures(m, text, &found, false)? + 2);
     }
-    let (strings, budget) = (&m.heap.strings, &mut m.heap.budget);
+    let strings = &m.heap.strings;
+    let budget = &mut m.heap.budget;
     match find_plain(strings.get(text), strings.get(pattern), from, budget)? {
         Some(at) => m.give_all([Value::Number((at + 1) as f64), Value::Number((at + pattern.len()) as f64)]),
         None => m.give(Value::Nil),
@@ -79,7 +80,8 @@ fn search(
     from: usize,
     has_anchor: bool,
 ) -> Result<Option<Found>, Fault> {
-    let (strings, budget) = (&m.heap.strings, &mut m.heap.budget);
+    let strings = &m.heap.strings;
+    let budget = &mut m.heap.budget;
     let pattern = strings.get(pattern);
     let anchored = has_anchor && pattern.first() == Some(&b'^');
     let mut matcher = Matcher::new(strings.get(text), &pattern[usize::from(anchored)..], budget);
@@ -142,8 +144,8 @@ fn next_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault>
 }
 
 pub(super) fn substitute(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (mut text, mut pattern) =
-        (check::stored_text(m, arguments, 0)?, check::stored_text(m, arguments, 1)?);
+    let mut text = check::stored_text(m, arguments, 0)?;
+    let mut pattern = check::stored_text(m, arguments, 1)?;
     let replacement = match m.argument(arguments, 2) {
         Value::Number(number) => Value::String(m.number_text(number)?),
         value @ (Value::String(_) | Value::Table(_) | Value::Function(_)) => value,
@@ -152,7 +154,9 @@ pub(super) fn substitute(m: &mut Machine<'_>, arguments: Arguments) -> Result<us
     let most = check::optional_integer(m, arguments, 3, i64::MAX)?;
     let anchored = m.heap.strings.get(pattern).first() == Some(&b'^');
     let mut out = Vec::new();
-    let (mut copied, mut from, mut replaced) = (0, 0, 0);
+    let mut copied = 0;
+    let mut from = 0;
+    let mut replaced = 0;
     while replaced < most && from <= text.len() {
         let Some(found) = search(m, text, pattern, from, true)? else { break };
         replaced += 1;

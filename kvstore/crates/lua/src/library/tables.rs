@@ -167,7 +167,8 @@ fn sort(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let sorted = m.buffering(length * VALUE_BYTES, |m| {
         merge_sort((first as u32..(first + length) as u32).collect(), |left, right| {
             m.heap.budget.steps(1)?;
-            let (left, right) = (m.heap.roots[left as usize], m.heap.roots[right as usize]);
+            let left = m.heap.roots[left as usize];
+            let right = m.heap.roots[right as usize];
             match order {
                 Some(order) => calls::call_value(m, order, &[left, right]).map(Value::is_true),
                 None => operators::less(m, left, right),

@@ -39,7 +39,8 @@ pub(crate) fn call_back(m: &mut Machine<'_>, arguments: usize) -> Result<usize, 
     if m.nested == MAX_NESTED {
         return Err(operation_error(m, "C stack overflow"));
     }
-    let (next, running) = (m.next, m.running);
+    let next = m.next;
+    let running = m.running;
     m.nested += 1;
     if call(m, arguments, Count::ALL)? {
         if let Some(frame) = m.thread.frames.last_mut() {
@@ -59,8 +60,11 @@ pub(crate) fn protect(
     call: impl FnOnce(&mut Machine<'_>) -> Result<usize, Fault>,
     handle: impl FnOnce(&mut Machine<'_>, Value) -> Result<Value, Fault>,
 ) -> Result<Result<usize, Value>, Fault> {
-    let (frames, stack) = (m.thread.frames.len(), m.thread.stack.len());
-    let (next, running, nested) = (m.next, m.running, m.nested);
+    let frames = m.thread.frames.len();
+    let stack = m.thread.stack.len();
+    let next = m.next;
+    let running = m.running;
+    let nested = m.nested;
     let error = match call(m) {
         Ok(results) => return Ok(Ok(results)),
         Err(Fault::Error(error)) => handle(m, error)?,

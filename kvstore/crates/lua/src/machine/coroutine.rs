@@ -27,7 +27,10 @@ pub(crate) fn resume(
     }
     std::mem::swap(&mut m.thread, m.heap.thread_mut(id));
     m.heap.thread_mut(id).status = Status::Active;
-    let (next, running, nested, coroutine) = (m.next, m.running, m.nested, m.coroutine);
+    let next = m.next;
+    let running = m.running;
+    let nested = m.nested;
+    let coroutine = m.coroutine;
     m.coroutine = Some(Coroutine { thread: id, nested: nested + 1 });
     let outcome = resume_with(m, status, arguments);
     m.next = next;

@@ -73,7 +73,8 @@ pub(crate) fn check_writable(m: &mut Machine<'_>, table: TableId) -> Result<(), 
 }
 
 pub(super) fn order_error(m: &mut Machine<'_>, left: Value, right: Value) -> Fault {
-    let (left, right) = (left.type_name(), right.type_name());
+    let left = left.type_name();
+    let right = right.type_name();
     let message = if left == right {
         format!("attempt to compare two {left} values")
     } else {

@@ -61,7 +61,8 @@ fn run_loop(m: &mut Machine<'_>, frame: &Frame, mut next: usize) -> Result<Op, F
         globals: m.globals,
     };
     // `steps` counts the instructions up to and including the last jump; `target` is where that jump led.
-    let (mut steps, mut target) = (0, next);
+    let mut steps = 0;
+    let mut target = next;
     while let Some(flow) = path.step(next) {
         next += 1;
         if let Flow::Jump(distance) = flow {
@@ -74,7 +75,8 @@ fn run_loop(m: &mut Machine<'_>, frame: &Frame, mut next: usize) -> Result<Op, F
         }
     }
     // Every function ends with a `Return`, which is left to `execute`, so `next` is in bounds.
-    let (op, top) = (path.heap.code[next], path.stack.top);
+    let op = path.heap.code[next];
+    let top = path.stack.top;
     m.thread.stack.truncate(top);
     m.next = next + 1;
     m.heap.budget.charge(steps + (m.next - target) as u64)?;

@@ -60,7 +60,8 @@ fn failures(mut reply_of: impl FnMut(&Program) -> Option<String>) -> String {
             if let Some(reply) = reply_of(&program)
                 && reply != program.reply
             {
-                let (source, expected) = (&program.source, &program.reply);
+                let source = &program.source;
+                let expected = &program.reply;
                 failures.push(format!("{file}: {source}\n  expected {expected}\n  but got  {reply}\n"));
             }
         }

@@ -191,7 +191,9 @@ fn expression(random: &mut Rng, depth: u8) -> String {
         return pick(random, &leaves).to_owned();
     }
     let mut operand = || expression(random, depth - 1);
-    let (left, right, third) = (operand(), operand(), operand());
+    let left = operand();
+    let right = operand();
+    let third = operand();
     match random.u8(..12) {
         0 => format!("({left})"),
         1 => format!("not {left}"),
@@ -299,7 +301,9 @@ fn every_replica_stops_a_program_at_the_same_step() {
 fn random_programs_behave_as_in_redis() {
     let Some(mut redis) = Reference::start() else { return };
     let mut random = Rng::with_seed(search::seed(1));
-    let (programs, mut compared, mut differences) = (search::length(3_000), 0, Vec::new());
+    let programs = search::length(3_000);
+    let mut compared = 0;
+    let mut differences = Vec::new();
     for _ in 0..programs {
         let source = if random.bool() { call(&mut random) } else { program(&mut random) };
         let ours = reply(&mut Store::default(), source.as_bytes(), &[], &[], Limits::default());

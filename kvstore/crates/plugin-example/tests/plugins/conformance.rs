@@ -23,7 +23,8 @@ paxos::snapshot_conformance!(snapshots, || {
 
 #[tokio::test]
 async fn the_log_frees_what_it_has_trimmed() {
-    let (directory, mut endurance) = (tempfile::tempdir().unwrap(), Endurance::default());
+    let directory = tempfile::tempdir().unwrap();
+    let mut endurance = Endurance::default();
     (endurance.live_bytes, endurance.total_bytes) = (1 << 20, 32 << 20);
     let open = |owner| (LOG.open)(directory.path(), owner);
     endurance.run(open, || directory_bytes(directory.path())).await.unwrap();

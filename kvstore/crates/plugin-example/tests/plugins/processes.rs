@@ -30,7 +30,8 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(program: Program) -> Self {
-        let (ports, directory) = (free_ports(3 * NODES), TempDir::new().unwrap());
+        let ports = free_ports(3 * NODES);
+        let directory = TempDir::new().unwrap();
         Self { program, ports, nodes: Processes::new(directory.path()), directory, count: 0 }
     }
 
@@ -168,7 +169,8 @@ impl Cluster {
             let length: u64 = redis::cmd("APPEND").arg("count").arg(&[b'x'; STEP][..]).query(&mut client)?;
             return Ok(length / STEP as u64);
         }
-        let (mut stream, mut response) = (TcpStream::connect(self.clients(node))?, String::new());
+        let mut stream = TcpStream::connect(self.clients(node))?;
+        let mut response = String::new();
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(b"POST /next HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
         stream.read_to_string(&mut response)?;

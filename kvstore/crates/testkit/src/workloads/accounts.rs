@@ -81,8 +81,8 @@ fn number(value: &Value) -> Option<i64> {
 impl Users {
     /// The lock has a TTL, so it needs a cluster that evicts nothing.
     pub fn start(target: &Target, seed: u64, with_lock: bool) -> Self {
-        let (stop, observations) =
-            (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Observations::default())));
+        let stop = Arc::new(AtomicBool::new(false));
+        let observations = Arc::new(Mutex::new(Observations::default()));
         let user = |id: usize| User {
             id,
             target: target.clone(),
@@ -251,7 +251,8 @@ impl User {
         {
             return Ok(());
         }
-        let (from, end) = (Instant::now(), sent_at + Duration::from_millis(LOCK_MILLIS));
+        let from = Instant::now();
+        let end = sent_at + Duration::from_millis(LOCK_MILLIS);
         sleep(Duration::from_millis(self.random.u64(..LOCK_MILLIS))).await;
         let until = Instant::now().min(end);
         if from < until {

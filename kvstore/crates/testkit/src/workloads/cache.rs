@@ -59,7 +59,8 @@ impl Cache {
         for client in clients {
             client.await.expect("clients do not panic")?;
         }
-        let (mut unread, deadline) = (common.written().clone(), Instant::now() + FINAL_READ_TIMEOUT);
+        let mut unread = common.written().clone();
+        let deadline = Instant::now() + FINAL_READ_TIMEOUT;
         let written = unread.len();
         for node in common.target.rotation().take_while(|_| Instant::now() < deadline) {
             if let Ok(mut client) = common.target.connect(node, TIMEOUT).await {

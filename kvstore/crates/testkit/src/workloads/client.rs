@@ -122,7 +122,8 @@ impl Client {
         count: usize,
         mut on_reply: impl FnMut(Value),
     ) -> Result<(), ClientError> {
-        let (mut bytes, limit) = (BytesMut::new(), self.limit);
+        let mut bytes = BytesMut::new();
+        let limit = self.limit;
         for words in commands {
             command(&mut bytes, &words.iter().map(String::as_bytes).collect::<Vec<_>>());
         }

@@ -145,7 +145,8 @@ impl Common {
 
 impl Jobs {
     pub fn start(target: &Target, seed: u64) -> Self {
-        let (stop, history) = (AtomicBool::new(false), Mutex::default());
+        let stop = AtomicBool::new(false);
+        let history = Mutex::default();
         let common = Arc::new(Common { target: target.clone(), stop, history });
         let caller = |id: usize| {
             let random = Rng::with_seed(seed ^ 0x10b5_0000 ^ id as u64);

@@ -52,7 +52,8 @@ impl Cache {
 
     /// Whether a key of the source was evicted, and the policy still allows that.
     pub(super) fn excuses(&self, database: u64, expected: &Expected) -> bool {
-        let (state, has_ttl) = (self.lock(), expected.fingerprint.is_some_and(|it| it.expires_at.is_some()));
+        let state = self.lock();
+        let has_ttl = expected.fingerprint.is_some_and(|it| it.expires_at.is_some());
         state.is_evicted(database, &expected.key) && (has_ttl || !state.is_volatile)
     }
 
@@ -64,11 +65,13 @@ impl Cache {
         memory: Memory,
         added: u64,
     ) -> Result<Commands> {
-        let (mut deletions, excess) = (Commands::default(), memory.excess(added));
+        let mut deletions = Commands::default();
+        let excess = memory.excess(added);
         if excess == 0 || self.lock().exhausted_at.is_some_and(|at| at.elapsed() < RESCAN_DELAY) {
             return Ok(deletions);
         }
-        let (mut wanted, mut finished_databases) = (excess + memory.margin() / 4, 0);
+        let mut wanted = excess + memory.margin() / 4;
+        let mut finished_databases = 0;
         while deletions.args.len() < MAX_DELETION_BYTES {
             let (database, cursor) = self.lock().position;
             let (next, page) = inspect::scan(target, database, cursor).await?;
@@ -94,7 +97,8 @@ impl Cache {
 
     /// Removes the commands that depend on evicted keys.
     pub(super) fn filter(&self, commands: Commands) -> Result<Commands> {
-        let (mut state, mut kept) = (self.lock(), Commands::default());
+        let mut state = self.lock();
+        let mut kept = Commands::default();
         if state.evicted.is_empty() {
             return Ok(commands);
         }
@@ -127,7 +131,8 @@ impl State {
             (b"FLUSHALL", _) => self.evicted.clear(),
             (b"FLUSHDB", _) => _ = self.evicted.remove(&database),
             (b"SWAPDB", [one, other]) => {
-                let (one, other) = (database_number(one), database_number(other));
+                let one = database_number(one);
+                let other = database_number(other);
                 let swapped = [(other, self.evicted.remove(&one)), (one, self.evicted.remove(&other))];
                 self.evicted.extend(swapped.into_iter().filter_map(|(number, keys)| Some((number, keys?))));
             }
@@ -188,7 +193,8 @@ mod tests {
     fn filter(is_volatile: bool, commands: &str) -> Result<String> {
         let cache = Cache(State { is_volatile, ..State::default() }.into());
         cache.lock().evict(0, b"gone", &mut Commands::default());
-        let (mut batch, mut kept) = (Commands::default(), Vec::new());
+        let mut batch = Commands::default();
+        let mut kept = Vec::new();
         for command in commands.split("; ") {
             batch.push(0, &command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         }

@@ -47,7 +47,8 @@ impl Commands {
 
     /// Passes the database and the words of each command to `visit`.
     pub(super) fn for_each(&self, mut visit: impl FnMut(u64, &[&[u8]]) -> Result<()>) -> Result<()> {
-        let (mut bytes, mut parser) = (self.encode(&[]), Parser::new(Limits::NONE));
+        let mut bytes = self.encode(&[]);
+        let mut parser = Parser::new(Limits::NONE);
         parser.parse(&mut bytes)?;
         let mut words = (0..parser.len()).flat_map(|index| parser.command(index, &bytes).from(0));
         let unsigned = |word: &[u8]| number::integer(word).context("malformed batch").map(i64::unsigned_abs);

@@ -78,7 +78,8 @@ impl Decoder {
         batcher.batch.progress.offset = Some(offset);
         batcher.flush()?;
         let mut reader = CommandReader::new(self.spool, offset);
-        let (mut database, mut is_in_transaction) = (0, false);
+        let mut database = 0;
+        let mut is_in_transaction = false;
         while let Some(command) = reader.next()? {
             let words = command.words();
             match (&words[0].to_ascii_uppercase()[..], &words[1..]) {
@@ -103,7 +104,8 @@ impl Decoder {
                     }
                     let commands = rewrite(&words, self.version);
                     commands.iter().try_for_each(|command| batcher.push(database, command))?;
-                    let (progress, changes) = (&mut batcher.batch.progress, u64::from(!commands.is_empty()));
+                    let progress = &mut batcher.batch.progress;
+                    let changes = u64::from(!commands.is_empty());
                     progress.changes += changes;
                     progress.updates +=
                         if matches!(name, b"DEL" | b"UNLINK" | b"HDEL") { 0 } else { changes };

@@ -65,7 +65,8 @@ impl Link {
     fn copy_snapshot(&mut self, spool: &mut spool::Writer) -> Result<()> {
         const DROPPED: &str = "the link dropped during the snapshot; if the source's log mentions output buffer \
             limits, raise its 'client-output-buffer-limit replica'";
-        let (mut copied, mut tail) = (0, Vec::new());
+        let mut copied = 0;
+        let mut tail = Vec::new();
         loop {
             let wanted = match &self.framing {
                 Framing::Length(length) => length - copied,

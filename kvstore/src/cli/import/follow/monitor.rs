@@ -54,7 +54,8 @@ impl Monitor {
     }
 
     pub(super) fn sample(&mut self) -> Result<(Sample, Topology)> {
-        let (at, mut url) = (Instant::now(), self.source.clone());
+        let at = Instant::now();
+        let mut url = self.source.clone();
         let mut info = self.info(&url)?;
         let counts_replicas =
             info.get("role") == Some("master") && info.get("min_slaves_good_slaves").is_some();

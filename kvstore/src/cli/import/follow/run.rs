@@ -57,8 +57,9 @@ pub(in crate::cli::import) struct Options<'a> {
 
 /// Follows `url` until the operator cuts over. Succeeds only if the target then has all data of the source.
 pub(in crate::cli::import) async fn run(url: Url, options: &Options<'_>) -> Result<()> {
-    let (name, timeout, mut applier) =
-        (url.to_string(), options.client.timeout, Applier::new(options.client));
+    let name = url.to_string();
+    let timeout = options.client.timeout;
+    let mut applier = Applier::new(options.client);
     let cannot_start = || format!("cannot import {name}");
     let source = spawn_blocking(move || Source::discover(url, timeout)).await?;
     let source = Arc::new(source.with_context(cannot_start)?);
@@ -86,7 +87,8 @@ pub(in crate::cli::import) async fn rehearse(
     spool_dir: &Path,
     client: &ClientOptions,
 ) -> Result<()> {
-    let (url, timeout) = (url.clone(), client.timeout);
+    let url = url.clone();
+    let timeout = client.timeout;
     let observe = move || {
         let mut observations = Observations::default();
         for shard in Source::discover(url, timeout)?.shards {
@@ -136,7 +138,8 @@ async fn follow(
     let version = cluster_version(options.client).await?;
     let (step_sender, mut steps) = mpsc::channel(MAX_QUEUED_STEPS);
     let (sender, events) = mpsc::channel(MAX_QUEUED_EVENTS);
-    let (mut supervisor, cache) = (Supervisor::new(source, events)?, Cache::default());
+    let mut supervisor = Supervisor::new(source, events)?;
+    let cache = Cache::default();
     for (index, shard) in source.shards.iter().enumerate() {
         let events = Events { shard: index, sender: sender.clone() };
         shard.clone().start(options.spool_dir, source.timeout, version, step_sender.clone(), events)?;
@@ -184,7 +187,8 @@ async fn cut_over(
     let mut failures = 0;
     loop {
         eprint_line!("comparing the cluster with the source");
-        let (changes, updates) = (supervisor.progress.changes(), supervisor.progress.updates());
+        let changes = supervisor.progress.changes();
+        let updates = supervisor.progress.updates();
         let input = Input::Server {
             url: source.seed.clone(),
             timeout: source.timeout,

@@ -83,14 +83,16 @@ impl Shard {
         let Self { url, foreign_slots } = self;
         let (mut writer, spool) = spool::create(spool_dir)?;
         let decoder = Decoder { spool, foreign_slots, steps, events: events.clone(), version };
-        let (monitor, monitor_events) = (Monitor::new(&url, timeout), events.clone());
+        let monitor = Monitor::new(&url, timeout);
+        let monitor_events = events.clone();
         thread::spawn(move || monitor_events.finish(monitor.run(&monitor_events)));
         thread::spawn(move || {
             // Report the link's error before `writer` is dropped. Otherwise the decoder could first report
             // truncated input, which would hide the cause.
             events.finish(Link::open(&url, timeout).and_then(|mut link| {
-                let (framing, offset, decoder_events) =
-                    (link.framing().clone(), link.offset(), events.clone());
+                let framing = link.framing().clone();
+                let offset = link.offset();
+                let decoder_events = events.clone();
                 thread::spawn(move || decoder_events.finish(decoder.run(&framing, offset)));
                 link.run(&mut writer, &events)
             }));

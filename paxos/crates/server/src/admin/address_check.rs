@@ -55,7 +55,8 @@ impl NewAddress<'_> {
         members: &BTreeMap<NodeId, String>,
         force: bool,
     ) -> Result<(), AddressError> {
-        let (node, address) = (self.node, self.address.to_owned());
+        let node = self.node;
+        let address = self.address.to_owned();
         if let Some(other) = self.current_owner(members).await {
             return Err(AddressError::Taken { node, address, other });
         }

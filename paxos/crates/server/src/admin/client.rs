@@ -138,7 +138,8 @@ impl Client {
         if let Some(group) =
             listed.iter().find(|group| group.members.iter().all(|it| it.id != old && it.id != new))
         {
-            let (group, program) = (group.group, self.protocol.program());
+            let group = group.group;
+            let program = self.protocol.program();
             let why = format!("group {group}: node {old} is not a member; see '{program} member list'");
             return Err(Failure::new(Exit::NotFound, why));
         }
@@ -173,7 +174,8 @@ impl Client {
         let mut outcomes: Vec<Outcome> = self.execute(Action::Leader).await?;
         exit_status(&outcomes)?;
         // A node that lags may not know all members.
-        let (answers, mut members) = (self.ask_cluster().await, Vec::new());
+        let answers = self.ask_cluster().await;
+        let mut members = Vec::new();
         // The first group comes last, so that its roles count.
         for &Outcome { group, .. } in outcomes.iter().rev() {
             let current = reports(&answers)

@@ -33,9 +33,11 @@ impl Client {
         selected: impl Fn(u64) -> bool,
         limit: Duration,
     ) -> Result<PlacementReport> {
-        let (deadline, mut report) = (Instant::now() + limit, self.place(PlacementChange::default()).await?);
+        let deadline = Instant::now() + limit;
+        let mut report = self.place(PlacementChange::default()).await?;
         // A node that has left can no longer report that.
-        let (mut client, mut shown) = (self.clone(), String::new());
+        let mut client = self.clone();
+        let mut shown = String::new();
         let staying = report.nodes.iter().filter(|node| !selected(node.id) && node.alive != Some(false));
         let staying: Vec<_> = staying
             .filter_map(|node| {

@@ -86,7 +86,8 @@ impl Request {
     }
 
     fn select<'a>(&self, local: &'a Context<'_>) -> Result<&'a [Group], String> {
-        let (all, count) = (&local.groups, local.sharding.as_ref().map(|it| u32::from(it.groups)));
+        let all = &local.groups;
+        let count = local.sharding.as_ref().map(|it| u32::from(it.groups));
         let Some(wanted) = self.group else { return Ok(all) };
         all.iter().find(|group| group.id().0 == wanted).map(std::slice::from_ref).ok_or_else(|| {
             let [first, last] = [all.first(), all.last()].map(|group| group.map_or(0, |group| group.id().0));

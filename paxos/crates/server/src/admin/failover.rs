@@ -29,8 +29,11 @@ pub async fn with_failover<'a, T, F: Future<Output = Result<T, CallFailure>>>(
     effect: Effect,
     attempt: impl Fn(&'a str, Duration, Duration) -> F,
 ) -> Result<T> {
-    let (writes, deadline) = (effect == Effect::Write, Instant::now() + timeout);
-    let (mut reply, mut failures, mut is_slow) = (None, Vec::new(), false);
+    let writes = effect == Effect::Write;
+    let deadline = Instant::now() + timeout;
+    let mut reply = None;
+    let mut failures = Vec::new();
+    let mut is_slow = false;
     for (at, endpoint) in endpoints.iter().enumerate() {
         let started = Instant::now();
         let remaining = deadline.saturating_duration_since(started);

@@ -154,7 +154,8 @@ impl<'a> Voters<'a> {
         let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
         let voters: Vec<u64> = newest.members.iter().filter(|it| it.votes()).map(|it| it.id).collect();
         let is_witness = |node: u64| newest.members.iter().any(|it| it.id == node && it.is_witness());
-        let (mut down, mut unreachable) = (Vec::new(), Vec::new());
+        let mut down = Vec::new();
+        let mut unreachable = Vec::new();
         for voter in &voters {
             let mut members = replicas.iter().flat_map(|(_, group)| &group.members);
             match replicas.iter().find(|(node, _)| node == voter) {

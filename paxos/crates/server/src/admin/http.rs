@@ -89,7 +89,8 @@ impl Http {
         }
         let request = request.body(body).map_err(|error| unreachable(io::Error::other(error)))?;
         let response = self.await_reply(endpoint, timeout, connection.send_request(request)).await?;
-        let (status, body) = (response.status(), Body::new(response.into_body()));
+        let status = response.status();
+        let body = Body::new(response.into_body());
         if status.is_success() {
             return Ok(body);
         }
@@ -139,7 +140,8 @@ impl Http {
     }
 
     fn explain(&self, endpoint: &str, status: StatusCode, text: &str) -> CallFailure {
-        let (variable, text) = (self.program.variable("password"), text.replace(char::is_control, " "));
+        let variable = self.program.variable("password");
+        let text = text.replace(char::is_control, " ");
         let (kind, text) = match status {
             StatusCode::UNAUTHORIZED if self.password.is_none() => (
                 FailureKind::PasswordRequired,
@@ -202,10 +204,8 @@ impl Protocol for Http {
 
     /// `endpoint` with its scheme, which is `https` by default if there are certificates.
     fn normalize(&self, endpoint: &str) -> String {
-        let (endpoint, scheme) = (
-            endpoint.trim().trim_end_matches('/'),
-            if self.certificates.is_some() { "https" } else { "http" },
-        );
+        let endpoint = endpoint.trim().trim_end_matches('/');
+        let scheme = if self.certificates.is_some() { "https" } else { "http" };
         if endpoint.contains("://") { endpoint.into() } else { format!("{scheme}://{endpoint}") }
     }
 

@@ -160,12 +160,14 @@ impl LocalNode {
 
     /// What the server knows about the node. It does not wait for a state machine that is running a long command.
     pub async fn status(&self, view: &dyn View) -> FullReport {
-        let (node, context) = (&*self.0, self.context(view));
+        let node = &*self.0;
+        let context = self.context(view);
         let (groups, mut alarms) = groups_and_alarms(&context).await;
         alarms.extend(node.certificates.iter().flat_map(Certificates::alarms));
         alarms.extend(node.archiver.get().and_then(|archiver| archiver.alarm()));
         let obstacle = self.obstacle(view);
-        let (stopping, seen) = (self.is_stopping(), node.observations.borrow().clone());
+        let stopping = self.is_stopping();
+        let seen = node.observations.borrow().clone();
         let ready = node.state.get().is_ready(in_sync(view, &groups));
         alarms.extend(self.restart_alarm());
         alarms.extend(obstacle);
@@ -290,7 +292,8 @@ impl LocalNode {
 
     /// Why the node is not ready, apart from the state of its replicas.
     pub(crate) fn obstacle(&self, view: &dyn View) -> Option<String> {
-        let (state, program) = (self.0.state.get(), self.0.program);
+        let state = self.0.state.get();
+        let program = self.0.program;
         let has_halted = || view.groups().first().is_some_and(|group| group.halted().is_some());
         let why = match state.stage {
             Stage::Stopping => return None,

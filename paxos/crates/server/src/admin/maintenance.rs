@@ -66,7 +66,8 @@ pub(super) async fn execute(
 
 /// Stores what the node knows, if that has changed.
 pub(crate) async fn save(consensus: &Weak<paxos::Node>, prober: &Prober, data_dir: &Path) -> io::Result<()> {
-    let (consensus, root) = (consensus.clone(), data_dir.to_owned());
+    let consensus = consensus.clone();
+    let root = data_dir.to_owned();
     let save = move || {
         // Held until the files are replaced, so that an older state never overwrites a newer one.
         let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);

@@ -164,7 +164,8 @@ async fn check_address(
     force: bool,
 ) -> Result<(), AddressError> {
     let Some((node, address)) = goal.address(subject) else { return Ok(()) };
-    let (mut members, mut is_new) = (BTreeMap::new(), false);
+    let mut members = BTreeMap::new();
+    let mut is_new = false;
     for replica in replicas {
         let membership = replica.membership().borrow().clone();
         let changes = matches!(goal.change(local.program, subject, &membership), Ok(Some(_)));

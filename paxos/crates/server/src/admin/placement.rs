@@ -27,7 +27,8 @@ pub(super) async fn execute(
     local: &Context<'_>,
     change: &PlacementChange,
 ) -> Result<PlacementReport, RequestError> {
-    let (program, is_query) = (local.program, *change == PlacementChange::default());
+    let program = local.program;
+    let is_query = *change == PlacementChange::default();
     let Some(sharding) = &local.sharding else {
         if is_query {
             return Ok(PlacementReport::default());
@@ -36,7 +37,8 @@ pub(super) async fn execute(
             "the cluster has only one group, which every node stores; see 'Sharding' in the manual".into()
         );
     };
-    let (placement, map) = (&sharding.placement, sharding.placement.map().await?);
+    let placement = &sharding.placement;
+    let map = sharding.placement.map().await?;
     let policy = change.applied_to(map.policy);
     match change.sharded {
         _ if is_query => return Ok(PlacementReport::of(local, &map)),
@@ -70,7 +72,8 @@ pub(super) async fn execute(
 /// In a sharded cluster, an operator changes only the members of the first group. Returns the request that remains,
 /// or `None` if nothing is left to do.
 pub(super) fn restrict(local: &Context<'_>, request: &Request) -> Result<Option<Request>, String> {
-    let (program, map) = (local.program, local.sharding.as_ref().and_then(Sharding::map));
+    let program = local.program;
+    let map = local.sharding.as_ref().and_then(Sharding::map);
     let Some(map) = map.filter(|_| matches!(request.action, Action::Change { .. } | Action::Enrol { .. }))
     else {
         return Ok(Some(request.clone()));

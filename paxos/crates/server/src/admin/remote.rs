@@ -240,8 +240,8 @@ impl Admin {
         group: GroupId,
         to: W,
     ) -> Result<(BackupHeader, W)> {
-        let (known, placement) =
-            (self.client().endpoints, self.any_status().await?.placement.unwrap_or_default());
+        let known = self.client().endpoints;
+        let placement = self.any_status().await?.placement.unwrap_or_default();
         let voters = placement.groups.iter().filter(|it| it.group == group.0).flat_map(|it| &it.voters);
         let nodes = voters.filter_map(|voter| placement.nodes.iter().find(|node| node.id == *voter));
         let endpoint =

@@ -25,7 +25,8 @@ pub(crate) async fn skip(
     slot: u64,
     command: Option<String>,
 ) -> Result<(Vec<Outcome>, Vec<String>)> {
-    let (program, reports) = (client.protocol.program(), survey(client).await);
+    let program = client.protocol.program();
+    let reports = survey(client).await;
     let is_at_slot =
         |report: &&PoisonReport| report.slot == slot || report.suspects.iter().any(|it| it.slot == slot);
     let stuck: Vec<(&(String, Client), &PoisonReport)> = reports

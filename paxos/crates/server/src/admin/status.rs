@@ -27,7 +27,8 @@ const REPAIR_SHOWN: Duration = Duration::from_hours(1);
 /// The report of each group, and the node's alarms. It does not wait for a state machine that is running a long
 /// command.
 pub(crate) async fn groups_and_alarms(local: &Context<'_>) -> (Vec<GroupReport>, Vec<String>) {
-    let (mut groups, mut alarms) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut alarms = Vec::new();
     let statuses = if local.view.has_incremental_digest() {
         join_all(local.groups.iter().map(Group::status)).await
     } else {
@@ -126,7 +127,8 @@ pub(super) fn members(local: &Context<'_>, replica: &Group, status: &Status) -> 
 fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> GroupReport {
     let status = &group.replica;
     let ballot = status.leader.unwrap_or(status.promised);
-    let (sync, hash) = (group.in_sync(MAX_READY_LAG_SLOTS), status.checkpoint);
+    let sync = group.in_sync(MAX_READY_LAG_SLOTS);
+    let hash = status.checkpoint;
     let out_of_sync = out_of_sync(local, replica, group);
     let standing = match status.standing {
         Standing::Voter => "voter",

@@ -221,7 +221,8 @@ mod tests {
     /// Slot `n` is applied at the time `10 * n`.
     fn catalog(bases: &[u64], segments: &[(u64, u64)], gaps: &[(u64, u64)]) -> Catalog {
         let list = |kind, spans: &[(u64, u64)]| {
-            let (group, node) = (GroupId(0), NodeId(1));
+            let group = GroupId(0);
+            let node = NodeId(1);
             let object = |&(first, last): &_| Object {
                 kind,
                 group,
@@ -269,7 +270,8 @@ mod tests {
             let bases = [(); 3].map(|()| random.u64(1..40));
             let segments =
                 [(); 12].map(|()| (random.u64(1..40), random.u64(..8))).map(|(at, more)| (at, at + more));
-            let (all, cutoff) = (catalog(&bases, &segments, &[]), random.u64(..500));
+            let all = catalog(&bases, &segments, &[]);
+            let cutoff = random.u64(..500);
             let expired =
                 all.bases_until(cutoff).last().map(|base| all.superseded_by(base)).unwrap_or_default();
             let mut kept = all.clone();

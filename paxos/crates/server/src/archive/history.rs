@@ -207,9 +207,10 @@ impl History {
     /// slot.
     fn idle_until(&self, catalog: &Catalog, segments: &[&Object]) -> Result<u64> {
         let Some(range) = catalog.ranges().pop() else { return Ok(0) };
-        let (mut low, mut high) =
-            (segments.partition_point(|segment| segment.time <= range.to), segments.len());
-        let (mut until, mut middle) = (0, high.saturating_sub(1));
+        let mut low = segments.partition_point(|segment| segment.time <= range.to);
+        let mut high = segments.len();
+        let mut until = 0;
+        let mut middle = high.saturating_sub(1);
         while low < high {
             let segment = segments[middle];
             let chosen = match self.segment_header(segment) {

@@ -62,7 +62,9 @@ impl Object {
         let numbers: Vec<u64> =
             listed.name.split('-').map(|part| part.parse().ok()).collect::<Option<_>>()?;
         let ([last @ first, time, node] | [last, first, time, node]) = *numbers else { return None };
-        let (first, last, node) = (Slot(first), Slot(last), NodeId(node));
+        let first = Slot(first);
+        let last = Slot(last);
+        let node = NodeId(node);
         let object = Self { kind, group, first, last, time, node, bytes: listed.bytes };
         (first <= last && object.file_name() == listed.name).then_some(object)
     }

@@ -94,7 +94,8 @@ pub(super) fn write_header(to: &mut impl Write, header: &impl Serialize) -> io::
 }
 
 pub(super) fn read_header<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
-    let (mut length, mut bytes) = ([0; 4], Vec::new());
+    let mut length = [0; 4];
+    let mut bytes = Vec::new();
     from.read_exact(&mut length)?;
     from.take(u32::from_le_bytes(length).min(MAX_HEADER_BYTES).into()).read_to_end(&mut bytes)?;
     ciborium::from_reader(&*bytes).map_err(|error| io::Error::other(format!("malformed header: {error}")))
@@ -148,7 +149,8 @@ pub(super) struct Segment {
 
 impl Segment {
     pub(super) fn read(mut from: impl Read, first: Slot) -> io::Result<Self> {
-        let (header, mut rest) = (read_header(&mut from)?, Vec::new());
+        let header = read_header(&mut from)?;
+        let mut rest = Vec::new();
         from.read_to_end(&mut rest)?;
         Ok(Self { header, rest: rest.into(), next: first, previous: Numbers::default() })
     }
@@ -159,9 +161,12 @@ impl Iterator for Segment {
     type Item = Entry;
 
     fn next(&mut self) -> Option<Entry> {
-        let (slot, rest) = (self.next, &mut self.rest);
-        let (time, is_late) = (rest.try_get_u64_le().ok()?, rest.try_get_u8().ok()? != 0);
-        let (mut commands, mut skipped) = (Vec::new(), Vec::new());
+        let slot = self.next;
+        let rest = &mut self.rest;
+        let time = rest.try_get_u64_le().ok()?;
+        let is_late = rest.try_get_u8().ok()? != 0;
+        let mut commands = Vec::new();
+        let mut skipped = Vec::new();
         for _ in 0..rest.try_get_u32_le().ok()? {
             let flags = rest.try_get_u8().ok()?;
             self.previous = following(self.previous);

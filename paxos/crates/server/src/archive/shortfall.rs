@@ -42,9 +42,11 @@ impl Shortfall {
             return Ok(Vec::new());
         };
         let due = newest.chosen_at.saturating_sub(newest.interval.saturating_add(UPLOAD_MILLIS));
-        let (earlier, mut found) = (newest_header(history, &segments, due)?.unwrap_or_default(), Vec::new());
+        let earlier = newest_header(history, &segments, due)?.unwrap_or_default();
+        let mut found = Vec::new();
         for catalog in catalogs {
-            let (group, first) = (catalog.group, catalog.end().next());
+            let group = catalog.group;
+            let first = catalog.end().next();
             let [newest, earlier] =
                 [&newest, &earlier].map(|it| it.chosen.get(&group).copied().unwrap_or_default());
             let shortfall = Self { group, first, last: newest.max(earlier), is_overdue: earlier >= first };

@@ -158,7 +158,8 @@ impl Salvage {
         if let Some(other) = directories.iter().find(|it| it.owner.cluster != first.owner.cluster) {
             return Err(unusable(format!("{} belongs to another cluster", other.directory.display())));
         }
-        let (mut copies, skipped) = (Vec::new(), [skipped, &["lost+found"]].concat());
+        let mut copies = Vec::new();
+        let skipped = [skipped, &["lost+found"]].concat();
         for source in directories {
             let directory = temporary_copy(program, &source.directory, scratch, &skipped)?;
             let mut log = paxos_backends::open(source.backend, &directory.path().join(log), source.owner)?;
@@ -190,7 +191,8 @@ impl Salvage {
         mut open: impl FnMut(usize) -> io::Result<M>,
         keep: impl Fn(M) -> T,
     ) -> Result<Salvaged<T>, DirectoryError> {
-        let (mut found, mut unreadable) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut unreadable = Vec::new();
         for (index, copy) in self.copies.iter_mut().enumerate() {
             if copy.prefers_replaced && copy.snapshots.open_aside(group)?.is_some() {
                 let (Replayed { upto, .. }, machine) =
@@ -343,7 +345,8 @@ fn temporary_copy(
 ) -> Result<TempDir, DirectoryError> {
     // The log and the snapshots each have a lock.
     let _locks = [lock(directory)?, lock(&directory.join("snapshots"))?];
-    let (mut builder, prefix) = (tempfile::Builder::new(), format!(".{program}-copy-"));
+    let mut builder = tempfile::Builder::new();
+    let prefix = format!(".{program}-copy-");
     builder.prefix(&prefix).permissions(Permissions::from_mode(0o700));
     let copy = builder.tempdir_in(parent).map_err(failed("creating a directory in", parent))?;
     // The copy may be inside the directory that is being copied.
@@ -374,7 +377,8 @@ fn copy_all(from: &Path, to: &Path, skipped: &[&str]) -> Result<(), DirectoryErr
         if skipped.iter().any(|name| entry.file_name().to_string_lossy().starts_with(name)) {
             continue;
         }
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_dir() {
             paxos::directory::make_private(&to).map_err(failed("creating", &to))?;
             copy_all(&from, &to, skipped)?;

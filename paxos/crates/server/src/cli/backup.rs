@@ -76,7 +76,8 @@ async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupF
                     return format.download(&client.endpoints, client.timeout, writer).await;
                 }
                 let read = data_dir.iter().map(|directory| Directory::read(program, directory));
-                let (directories, scratch) = (read.collect::<Result<Vec<_>>>()?, scratch_directory(file));
+                let directories = read.collect::<Result<Vec<_>>>()?;
+                let scratch = scratch_directory(file);
                 let salvage = format.salvage(&directories, &scratch, writer);
                 let saved = if *replaced { with_replaced_states(salvage).await } else { salvage.await };
                 saved.map_err(|error| {

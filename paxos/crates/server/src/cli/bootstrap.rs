@@ -45,7 +45,8 @@ pub(super) async fn run(
         platform: Arc::new(System(program.plugins)),
         security: security.map_err(Failure::usage)?.unwrap_or_default(),
     };
-    let (name, mut awaited) = (&options.cluster_id, String::from("an answer"));
+    let name = &options.cluster_id;
+    let mut awaited = String::from("an answer");
     let permitted =
         Rendezvous { program, prober, name, seeds: &options.discover }.permit(options.nodes, |why| {
             if why != awaited {

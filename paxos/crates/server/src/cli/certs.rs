@@ -110,7 +110,8 @@ fn params(name: &str, hosts: &[&str], days: u32) -> Result<CertificateParams, rc
     let hosts: BTreeSet<String> = hosts.iter().map(ToString::to_string).collect();
     let mut params = CertificateParams::new(Vec::from_iter(hosts))?;
     params.distinguished_name.push(DnType::CommonName, name);
-    let (now, day) = (SystemTime::now(), Duration::from_hours(24));
+    let now = SystemTime::now();
+    let day = Duration::from_hours(24);
     // Backdated, to tolerate clock skew.
     params.not_before = (now - day).into();
     params.not_after = (now + day * days).into();

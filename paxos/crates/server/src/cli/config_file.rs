@@ -83,7 +83,8 @@ pub(crate) fn resolve(own: &impl CommandLine, command: &Command, given: Vec<OsSt
         }
     }
     for setting in unset {
-        let (name, variable) = (setting.get_long().unwrap_or_default(), default_variable(program, setting));
+        let name = setting.get_long().unwrap_or_default();
+        let variable = default_variable(program, setting);
         let Some(value) = std::env::var_os(&variable) else { continue };
         if let Some(why) = own.veto_default(name, &resolved) {
             resolved.warnings.push(format!("{variable} is ignored: {why}"));
@@ -224,7 +225,8 @@ fn report_unknown_variables(program: Program, command: &Command) {
 }
 
 pub(super) fn run(command_line: impl CommandLine, action: &ConfigCommand, command: &Command) -> Result {
-    let (own, program) = (&command_line, command_line.program());
+    let own = &command_line;
+    let program = command_line.program();
     match action {
         ConfigCommand::Init { file } => {
             let text = template(own, serve(&built(command)));
@@ -290,7 +292,8 @@ fn effective(
     let (matches, sources) = parse(own, file, command)?;
     let mut found = Vec::new();
     for argument in settings(serve(&built(command))) {
-        let (id, name) = (argument.get_id().as_str(), argument.get_long().unwrap_or_default());
+        let id = argument.get_id().as_str();
+        let name = argument.get_long().unwrap_or_default();
         let Some(values) = matches.get_raw(id) else { continue };
         let value: Vec<_> = values.map(OsStr::to_string_lossy).collect();
         let source = match (sources.get(name), matches.value_source(id)) {

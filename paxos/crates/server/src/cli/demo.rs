@@ -130,8 +130,8 @@ async fn supervise(options: DemoOptions, program: Box<dyn Demo>, protocol: Arc<d
     let directory = if let Some(directory) = &options.data_dir {
         std::fs::create_dir_all(directory).map(|()| directory.clone())
     } else {
-        let (mut builder, prefix) =
-            (tempfile::Builder::new(), format!("{}-demo-{}-", protocol.program(), std::process::id()));
+        let mut builder = tempfile::Builder::new();
+        let prefix = format!("{}-demo-{}-", protocol.program(), std::process::id());
         let created = builder.prefix(&prefix).permissions(std::fs::Permissions::from_mode(0o700)).tempdir();
         created.map(|created| temporary.insert(created).path().to_owned())
     };
@@ -323,7 +323,8 @@ impl Session {
             group.is_leader.then_some((group.ballot.round, group.ballot.node))
         };
         let leader = reports(&answers).filter_map(leads).max();
-        let (at, gap) = (self.started.elapsed().as_secs_f64(), self.leader_seen_at.elapsed().as_millis());
+        let at = self.started.elapsed().as_secs_f64();
+        let gap = self.leader_seen_at.elapsed().as_millis();
         match leader {
             _ if leader == self.leader => {}
             Some((round, node)) => print_line!(

@@ -47,7 +47,8 @@ impl<R: 'static> Server<R> {
     ///
     /// In a debug build, if `matches` is not from a command with those flags.
     pub fn config(&self, matches: &ArgMatches) -> Result<Config, Failure> {
-        let (command, mut arguments) = (node_command(self.program), Vec::<OsString>::new());
+        let command = node_command(self.program);
+        let mut arguments = Vec::<OsString>::new();
         let is_given = |name| matches.value_source(&id(name)) == Some(ValueSource::CommandLine);
         for (name, flag) in offered(&command).filter(|(name, _)| is_given(name)) {
             for value in matches.get_raw(&id(name)).into_iter().flatten() {

@@ -109,7 +109,9 @@ pub fn main(own: impl CommandLine, arguments: impl IntoIterator<Item = impl Into
 }
 
 fn run(mut own: impl CommandLine, command: Command, matches: &ArgMatches, warnings: &[String]) -> Result {
-    let (program, name, mut flags) = (own.program(), matches.subcommand_name().unwrap_or_default(), matches);
+    let program = own.program();
+    let name = matches.subcommand_name().unwrap_or_default();
+    let mut flags = matches;
     while let Some((_, inner)) = flags.subcommand() {
         flags = inner;
     }

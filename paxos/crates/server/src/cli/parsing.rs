@@ -43,7 +43,8 @@ pub(crate) fn main(program: Program, run: impl FnOnce() -> Result) -> ExitCode {
 pub(super) fn unit_warnings(flags: &ArgMatches) -> Vec<String> {
     let warning = |id: &str| {
         flags.try_get_one::<Duration>(id).ok()??;
-        let (text, flag) = (flags.get_raw(id)?.next()?.to_str()?, id.replace('_', "-"));
+        let text = flags.get_raw(id)?.next()?.to_str()?;
+        let flag = id.replace('_', "-");
         if flag == "archive-retention" && is_doubtful_retention(text) {
             return Some(format!(
                 "--{flag} {text} is ambiguous, so nothing is deleted; write a unit, as in 7d or 30min"

@@ -179,7 +179,8 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
     }
 
     fn run(&mut self, matches: &ArgMatches) -> Option<Result> {
-        let (name, subcommands) = (matches.subcommand_name()?, &mut self.server.extensions.subcommands);
+        let name = matches.subcommand_name()?;
+        let subcommands = &mut self.server.extensions.subcommands;
         let own = subcommands.iter().position(|it| it.command.find_subcommand(name).is_some())?;
         Some((subcommands.remove(own).run)(matches, self.http.clone()))
     }
@@ -249,8 +250,8 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
     let plaintext = |given: Option<String>, tls: &Option<String>, default| {
         given.as_deref().or(tls.is_none().then_some(default)).and_then(listener)
     };
-    let (listen, http) =
-        (plaintext(listen, &tls_listen, DEFAULT_LISTEN), plaintext(http, &tls_http, DEFAULT_HTTP));
+    let listen = plaintext(listen, &tls_listen, DEFAULT_LISTEN);
+    let http = plaintext(http, &tls_http, DEFAULT_HTTP);
     let monitor_password = monitor_password_file.as_deref().map(Secret::from_file).transpose();
     let monitor_password =
         monitor_password.map_err(|error| Failure::usage(format!("--monitor-password-file {error}")))?;
@@ -314,7 +315,8 @@ mod tests {
     }
 
     fn read_text(bytes: &[u8]) -> Result<Vec<String>, String> {
-        let (file, own) = (tempfile::NamedTempFile::new().unwrap(), standard());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let own = standard();
         std::fs::write(&file, bytes).unwrap();
         let read = config_file::read(&own, file.path(), config_file::serve(&command(&own)))
             .map_err(|it| it.to_string())?;
@@ -367,7 +369,8 @@ mod tests {
     #[test]
     fn the_flags_have_the_same_defaults_as_an_embedded_node() {
         let matches = command(&standard()).get_matches_from(["test", "serve", "--id=1"]);
-        let (flags, own) = (matches.subcommand().unwrap().1, standard());
+        let flags = matches.subcommand().unwrap().1;
+        let own = standard();
         let node = NodeOptions::from_arg_matches(flags).unwrap().config(own.program()).unwrap();
         let config = own.server(node, flags).unwrap().1;
         assert_eq!(format!("{config:#?}"), format!("{:#?}", Config::new(1, "test-data")));

@@ -36,8 +36,8 @@ pub(crate) struct SkipOptions {
 }
 
 pub(super) async fn run(skip: &SkipOptions, protocol: Arc<dyn Protocol>) -> Result {
-    let (client, output) =
-        (Client { force: skip.force, ..skip.options.client(protocol) }, skip.options.client.output);
+    let client = Client { force: skip.force, ..skip.options.client(protocol) };
+    let output = skip.options.client.output;
     let Some(slot) = skip.slot else { return list(skipping::survey(&client).await, output) };
     let (outcomes, halted) = skipping::skip(&client, slot, skip.command.clone()).await?;
     if output == OutputFormat::Json {
@@ -55,7 +55,8 @@ pub(super) async fn run(skip: &SkipOptions, protocol: Arc<dyn Protocol>) -> Resu
 
 fn list(reports: Reports, output: OutputFormat) -> Result {
     let mut table = Table::new(&["ENDPOINT", "STATE", "GROUP", "SLOT", "ID", "COMMAND"]);
-    let (mut list, mut exit) = (Vec::new(), Ok(Exit::Ok));
+    let mut list = Vec::new();
+    let mut exit = Ok(Exit::Ok);
     for ((endpoint, _), reports) in reports {
         let reports = match reports {
             Ok(reports) => reports,

@@ -151,7 +151,8 @@ fn is_removed(report: &Report) -> bool {
 
 /// Groups that are behind for the same reason share a line.
 fn problems(report: &Report) -> impl Iterator<Item = String> {
-    let (node, mut behind) = (report.node_id, BTreeMap::<_, Vec<_>>::new());
+    let node = report.node_id;
+    let mut behind = BTreeMap::<_, Vec<_>>::new();
     for group in &report.groups {
         group.out_of_sync.iter().for_each(|why| behind.entry(why).or_default().push(group.group.to_string()));
     }
@@ -185,7 +186,8 @@ fn scope(answers: &[Answer]) -> Option<String> {
     let answered = answers.iter().flat_map(|(_, answer)| answer);
     let placement = answered.max_by_key(|full| full.report.ready)?.placement.as_ref()?;
     let up = placement.nodes.iter().filter(|node| node.alive != Some(false)).count();
-    let (all, groups) = (placement.nodes.len(), placement.group_count);
+    let all = placement.nodes.len();
+    let groups = placement.group_count;
     Some(format!(
         "{up} of {all} nodes {} up. The weakest of {groups} groups:\n",
         if up == 1 { "is" } else { "are" }

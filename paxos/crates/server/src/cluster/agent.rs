@@ -30,7 +30,8 @@ struct Agent<'a> {
 
 /// Returns only if automatic membership is off, or there are no `groups`.
 pub(super) async fn run(setup: &Setup, LocalNode(local): &LocalNode, groups: &[Group]) {
-    let (automatic, line) = (&setup.config.automatic, &local.activity.planner);
+    let automatic = &setup.config.automatic;
+    let line = &local.activity.planner;
     let (Some(voters), [first, others @ ..]) = (automatic.voters, groups) else { return };
     let policy = Policy { voters: voters.into(), replace_after: automatic.replace_after };
     let mut agent =

@@ -67,7 +67,8 @@ pub(super) async fn new_manifest(setup: &Setup) -> Result<Manifest, StartError> 
         }
         Origin::Join(peer) => {
             let (cluster, Introduction { groups, name, .. }) = find_cluster(setup).await?;
-            let (peer, join) = (peer.clone(), config.join.clone());
+            let peer = peer.clone();
+            let join = config.join.clone();
             Ok(Manifest { cluster, name, groups, peer, join, ..initial_member(setup, &BTreeMap::new()) })
         }
     }

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn any_ambiguity_makes_the_node_wait() {
-        let (mut twice, mut groups) = (waiting(&[1, 2, 3, 3]), waiting(&[1, 2, 3]));
+        let mut twice = waiting(&[1, 2, 3, 3]);
+        let mut groups = waiting(&[1, 2, 3]);
         assert!(
             matches!(twice.decide(1, 1, Some(3)), Decision::Bootstrap(_)),
             "one node may have two addresses"

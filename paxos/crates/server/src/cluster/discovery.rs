@@ -74,7 +74,8 @@ pub(super) async fn first_suitable(
     seeds: &[String],
     check: impl Fn(&str, ClusterId, &Introduction) -> Result<(), PeerError>,
 ) -> Result<(ClusterId, Introduction), SeedErrors> {
-    let (own_id, mut errors) = (setup.config.id, Vec::new());
+    let own_id = setup.config.id;
+    let mut errors = Vec::new();
     for seed in seeds {
         let error = match probe(setup, seed).await {
             Ok((Owner { node, .. }, _)) if node == NodeId(own_id) => PeerError::Itself(own_id),

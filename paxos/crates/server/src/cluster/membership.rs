@@ -66,7 +66,8 @@ impl MembershipTask {
 
     /// In a sharded cluster, placement manages the other groups, and the voters of the first.
     async fn round(&self, is_sharded: bool, may_vote: impl Future<Output = ()>) {
-        let (requests @ Requests { setup, manifest, protocol, .. }, node) = (&self.requests, &*self.local.0);
+        let requests @ Requests { setup, manifest, protocol, .. } = &self.requests;
+        let node = &*self.local.0;
         let open = || node.consensus.upgrade().map(|node| node.groups()).unwrap_or_default();
         let mut groups = open();
         groups.sort_by_key(Group::id);
@@ -103,7 +104,8 @@ impl Round<'_> {
     /// With `--discover`, a node is a member at its current address whenever it runs. If it is removed while it
     /// runs, it is probably about to be stopped, and stays out for `--replace-after`.
     async fn stay_member(&self) {
-        let (mut has_served, mut logged) = (false, String::new());
+        let mut has_served = false;
+        let mut logged = String::new();
         loop {
             // A node that was removed while it was cut off sees only that it has no leader.
             let is_settled = |group: &Group| {
@@ -138,7 +140,8 @@ impl Round<'_> {
     }
 
     async fn request_admission(&self, respects_removal: bool) -> Result<(), RequestError> {
-        let (Owner { cluster, node }, address) = (self.manifest.owner(), || self.manifest.peer.clone());
+        let Owner { cluster, node } = self.manifest.owner();
+        let address = || self.manifest.peer.clone();
         let action = if respects_removal {
             Action::Enrol { node, address: address(), cluster }
         } else {
@@ -169,7 +172,8 @@ impl Round<'_> {
     /// Asks the cluster to add this node as a learner to every group that does not list it yet. A
     /// node that was removed from a group does not rejoin it by itself.
     async fn join(&self) {
-        let (mut removed_from, mut logged) = (BTreeSet::new(), String::new());
+        let mut removed_from = BTreeSet::new();
+        let mut logged = String::new();
         // A node may receive a membership without being in it, once another group has added it.
         let is_unlisted = |group: &&Group| {
             let membership = group.membership().borrow().clone();
@@ -195,7 +199,8 @@ impl Round<'_> {
     /// Tries all of `groups` once, and returns the last rejection that may be temporary.
     async fn enrol(&self, groups: &[u32], removed_from: &mut BTreeSet<u32>) -> Result<(), RequestError> {
         let Manifest { node, peer, cluster, .. } = self.manifest;
-        let (endpoint, program) = (self.requests.find_endpoint().await?, self.setup.program);
+        let endpoint = self.requests.find_endpoint().await?;
+        let program = self.setup.program;
         let mut result = Ok(());
         for &group in groups {
             let action = Action::Enrol { node: NodeId(*node), address: peer.clone(), cluster: *cluster };

@@ -27,7 +27,8 @@ pub(super) async fn finish_restore(
     groups: &[Group],
     may_vote: impl Future<Output = ()>,
 ) {
-    let (manifest, state) = (&requests.manifest, &local.0.state);
+    let manifest = &requests.manifest;
+    let state = &local.0.state;
     let advance = async {
         if state.get().restore == Phase::CatchingUp {
             may_vote.await;

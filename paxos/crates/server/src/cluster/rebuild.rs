@@ -34,10 +34,13 @@ pub(super) async fn wait_until_due(
     groups: impl Fn() -> Vec<Group>,
     protocol: &dyn Protocol,
 ) {
-    let (config, kept) = (&setup.config, setup.config.data_dir.join(KEPT));
-    let (cluster, line) = (local.0.owner.cluster, &local.0.activity.rebuild);
+    let config = &setup.config;
+    let kept = setup.config.data_dir.join(KEPT);
+    let cluster = local.0.owner.cluster;
+    let line = &local.0.activity.rebuild;
     let is_automatic = config.automatic.voters.is_some() && config.automatic.discovers();
-    let (id, shown) = (config.id, kept.display());
+    let id = config.id;
+    let shown = kept.display();
     loop {
         sleep(INTERVAL).await;
         let groups = groups();
@@ -75,7 +78,8 @@ pub(super) async fn wait_until_due(
 /// The other members with data of any of `groups`.
 fn others(groups: &[Group]) -> BTreeMap<NodeId, String> {
     let of = |group: &Group| {
-        let (own, members) = (group.node(), group.membership().borrow().members.clone());
+        let own = group.node();
+        let members = group.membership().borrow().members.clone();
         members.into_iter().filter(move |member| member.node != own && !member.is_witness())
     };
     groups.iter().rev().flat_map(of).map(|Member { node, address, .. }| (node, address)).collect()
@@ -144,7 +148,8 @@ pub(crate) fn is_being_rebuilt(root: &Path) -> bool {
 /// Finishes a pending rebuild. The manifest moves last, so that the directory never has data without one.
 pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
     let root = &setup.config.data_dir;
-    let (pending, manifest) = (root.join(PENDING), Manifest::path(setup.program, root));
+    let pending = root.join(PENDING);
+    let manifest = Manifest::path(setup.program, root);
     if !pending.is_dir() {
         return Ok(());
     }
@@ -167,7 +172,8 @@ pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
 
 /// Makes a node whose data has been set aside join its cluster, whatever flags it was first started with.
 pub(super) fn prepare_join(setup: &Setup) -> Result<(), StartError> {
-    let (root, kept) = (&setup.config.data_dir, setup.config.data_dir.join(KEPT));
+    let root = &setup.config.data_dir;
+    let kept = setup.config.data_dir.join(KEPT);
     let seeds = state_file::read(&kept.join(SEEDS));
     let Some(seeds) = seeds.map_err(|error| StartError::Manifest(kept.join(SEEDS), error.to_string()))?
     else {
@@ -177,7 +183,8 @@ pub(super) fn prepare_join(setup: &Setup) -> Result<(), StartError> {
         && Manifest::read(setup.program, root)?.is_none()
         && let Some(old) = Manifest::read(setup.program, &kept)?
     {
-        let (join, members) = (seeds.lines().map(Into::into).collect(), BTreeMap::new());
+        let join = seeds.lines().map(Into::into).collect();
+        let members = BTreeMap::new();
         setup.save(&Manifest { join, members, backup: None, tokens: Vec::new(), ..old.sharded_if(true) })?;
     }
     fs::remove_file(kept.join(SEEDS)).map_err(|error| StartError::DirectoryIo("write to", kept, error))

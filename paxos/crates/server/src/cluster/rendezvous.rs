@@ -53,7 +53,8 @@ pub(crate) struct Rendezvous<'a> {
 impl Rendezvous<'_> {
     /// Also describes an address that has not given a usable answer.
     async fn census(self) -> (Census, String) {
-        let (mut census, mut problem) = (Census::default(), None);
+        let mut census = Census::default();
+        let mut problem = None;
         for (address, answer) in discovery::survey(self.program, self.prober, self.seeds).await {
             match answer {
                 Ok(answer) if answer.1.name.as_deref() == Some(self.name) => census.answers.push(answer),
@@ -98,8 +99,8 @@ impl Rendezvous<'_> {
     pub(crate) async fn permit(self, count: u8, mut on_wait: impl FnMut(String)) -> Result<bool, StartError> {
         let permit = Outgoing::encode_peer_message(self.identity(OPERATOR), vec![count].into())
             .expect("a byte fits a frame");
-        let (transport, mut is_sent) =
-            (self.listen(OPERATOR, TcpConfig::new("127.0.0.1:0"), Arc::default()).await?, false);
+        let transport = self.listen(OPERATOR, TcpConfig::new("127.0.0.1:0"), Arc::default()).await?;
+        let mut is_sent = false;
         loop {
             let (census, problem) = self.census().await;
             if census.running().next().is_some() {
@@ -141,7 +142,8 @@ impl Deliver for Permits {
 /// Waits until the node has a cluster, and stores its manifest before any other node can learn of it.
 pub(super) async fn new_manifest(setup: &Setup, startup: &Startup) -> Result<Manifest, StartError> {
     let Setup { program, config, prober, .. } = setup;
-    let (name, seeds) = (config.cluster_name.as_deref().unwrap_or_default(), &config.automatic.discover);
+    let name = config.cluster_name.as_deref().unwrap_or_default();
+    let seeds = &config.automatic.discover;
     let rendezvous = Rendezvous { program: *program, prober, name, seeds };
     let base = Manifest { join: seeds.clone(), ..bootstrap::initial_member(setup, &BTreeMap::new()) };
     let token =
@@ -158,7 +160,8 @@ pub(super) async fn new_manifest(setup: &Setup, startup: &Startup) -> Result<Man
         introduction: own.encode(),
         ..TcpConfig::new(base.listen.as_ref().unwrap_or(&base.peer))
     };
-    let (permits, mut logged) = (Arc::new(Permits::default()), String::new());
+    let permits = Arc::new(Permits::default());
+    let mut logged = String::new();
     let transport = rendezvous.listen(NodeId(config.id), tcp, Arc::clone(&permits)).await?;
     let manifest = loop {
         let (mut census, problem) = rendezvous.census().await;

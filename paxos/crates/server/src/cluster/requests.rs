@@ -81,7 +81,8 @@ pub(super) async fn seed_endpoint(
         return Ok(discovery::first_suitable(setup, seeds, check).await?.1.clients);
     }
     // Any node may be joining too, or be cut off. This node serves only if it finds no other.
-    let (mut found, mut errors) = (discovery::survey(setup.program, &setup.prober, seeds).await, Vec::new());
+    let mut found = discovery::survey(setup.program, &setup.prober, seeds).await;
+    let mut errors = Vec::new();
     fastrand::shuffle(&mut found);
     found.sort_by_key(|(_, answer)| answer.as_ref().is_ok_and(|(owner, _)| *owner == manifest.owner()));
     for (seed, answer) in found {

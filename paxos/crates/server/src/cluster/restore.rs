@@ -32,7 +32,8 @@ pub(super) async fn new_manifest(
             return Err(StartError::OtherBackup(*first, address.clone()));
         }
         introduction.check_groups(setup.groups)?;
-        let (join, backup) = (vec![address.clone()], Some(Record::catching_up(backup)));
+        let join = vec![address.clone()];
+        let backup = Some(Record::catching_up(backup));
         let manifest = manifest.sharded_if(introduction.is_sharded);
         return Ok(Manifest { cluster, groups: introduction.groups, join, backup, ..manifest });
     }

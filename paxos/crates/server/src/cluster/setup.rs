@@ -79,7 +79,8 @@ impl Setup {
         if is_url(&source.name) {
             self.check_backup(source)?;
         }
-        let (setup, source) = (self.clone(), source.clone());
+        let setup = self.clone();
+        let source = source.clone();
         let read = self.prober.platform.blocking(move || setup.read_backup(&source));
         let backup = read.await.map_err(StartError::StartupAborted)??;
         Ok(BackupIdentity { groups: self.groups.unwrap_or(backup.groups), ..backup })

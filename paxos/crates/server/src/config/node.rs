@@ -193,7 +193,8 @@ impl NodeConfig {
     fn check_ranges(&self) -> Result<(), ConfigError> {
         check_count("--id", self.id, u64::MAX)?;
         check_count("--snapshot-keep", self.snapshot_keep.into(), 64)?;
-        let (heartbeat, election) = (self.heartbeat_interval, self.election_timeout);
+        let heartbeat = self.heartbeat_interval;
+        let election = self.election_timeout;
         let (flag, given, expected) = if heartbeat < Duration::from_millis(1) {
             ("--heartbeat-interval", heartbeat, "at least 1ms")
         } else if heartbeat > Duration::from_mins(1) {

@@ -76,7 +76,8 @@ pub(crate) async fn overview<F: Future<Output = Result<Report, String>>>(
     own: Report,
     fetch: impl Fn(NodeId, Duration) -> F,
 ) -> Value {
-    let (asked, members) = (own.node_id, own.groups.iter().flat_map(|group| &group.members));
+    let asked = own.node_id;
+    let members = own.groups.iter().flat_map(|group| &group.members);
     let others: BTreeSet<u64> = members
         .filter(|member| !member.is_witness())
         .map(|member| member.id)

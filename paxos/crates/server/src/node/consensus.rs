@@ -47,7 +47,8 @@ pub(crate) fn open(
     owner: Owner,
     startup: &Startup,
 ) -> Result<Stores, StartError> {
-    let (config, platform) = (&setup.config, &setup.prober.platform);
+    let config = &setup.config;
+    let platform = &setup.prober.platform;
     startup.begin("opening the log", 0);
     let log = platform.open_log(config.storage, log_dir, owner).map_err(|error| match error {
         StorageError::Io { .. } => StartError::StorageIo(error),
@@ -83,11 +84,14 @@ pub(super) async fn spawn(
     transport: Box<dyn Transport>,
     mut settings: paxos::node::Config,
 ) -> Result<Node, StartError> {
-    let (prober, platform) = (setup.prober.clone(), Arc::clone(&setup.prober.platform));
+    let prober = setup.prober.clone();
+    let platform = Arc::clone(&setup.prober.platform);
     platform.adapt(&mut settings);
-    let (seeds, owner) = (Arc::new(manifest.seeds()), manifest.owner());
+    let seeds = Arc::new(manifest.seeds());
+    let owner = manifest.owner();
     let builder = Node::builder(stores.log, transport).config(settings).discovery(move || {
-        let (seeds, prober) = (Arc::clone(&seeds), prober.clone());
+        let seeds = Arc::clone(&seeds);
+        let prober = prober.clone();
         async move { find_peers(&prober, &seeds, owner).await }
     });
     let builder = builder.strict_bootstrap().wall_clock(move || platform.wall_clock());

@@ -58,7 +58,8 @@ impl<R> Extras<R> {
 impl Definition<()> {
     /// Validates the settings without opening a port or the data directory. Returns the warnings.
     pub(crate) fn check_settings(&self, config: &Config) -> Result<Vec<String>> {
-        let (program, layout) = (self.program, self.application.layout());
+        let program = self.program;
+        let layout = self.application.layout();
         config.node.check(program)?;
         if layout.groups.is_some_and(|groups| !(1..=MAX_GROUPS).contains(&groups)) {
             return Err(ConfigError::Number("--groups", MAX_GROUPS.into()).into());

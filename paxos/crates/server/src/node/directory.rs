@@ -132,7 +132,9 @@ pub(super) fn inspect(setup: &Setup, layout: &Layout) -> Result<bool> {
 }
 
 fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
-    let (program, node, root) = (setup.program, &setup.config, &setup.config.data_dir);
+    let program = setup.program;
+    let node = &setup.config;
+    let root = &setup.config.data_dir;
     let log = log_path(layout, root, setup.is_witness);
     let traces =
         TRACES.iter().flat_map(|name| [root.join(name), log.join(name)]).filter(|path| path.exists());

@@ -195,11 +195,13 @@ impl Node<()> {
             _claim: claim,
             instance,
         };
-        let (storage, groups) = (&manifest.storage, manifest.groups);
+        let storage = &manifest.storage;
+        let groups = manifest.groups;
         tracing::info!(node = manifest.node, listen = node.url, http = url, storage, groups, "started");
 
         node.spawn_membership(MembershipTask::new(launch, node.instance.local.clone(), protocol));
-        let (instance, data_groups) = (Arc::clone(&node.instance), layout.data_groups(manifest.groups));
+        let instance = Arc::clone(&node.instance);
+        let data_groups = layout.data_groups(manifest.groups);
         let config = config.clone();
         node.background.spawn(async move {
             let Instance { local, running, .. } = &*instance;

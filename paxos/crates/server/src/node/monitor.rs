@@ -38,14 +38,16 @@ async fn sample(node: &Shared, view: &dyn View, setup: &Setup, data_groups: &[Gr
         groups.retain(|group| data_groups.binary_search(&group.id()).is_ok());
         let take = || (Instant::now(), groups.iter().map(reads).sum::<u64>(), writes(&groups));
         let (began, reads_before, writes_before) = take();
-        let (platform, data_dir) = (Arc::clone(&node.prober.platform), setup.config.data_dir.clone());
+        let platform = Arc::clone(&node.prober.platform);
+        let data_dir = setup.config.data_dir.clone();
         if let Ok(Some(disk)) = node.prober.platform.blocking(move || platform.disk_space(&data_dir)).await {
             node.observations
                 .send_modify(|seen| seen.disk = (disk.free, disk.total.saturating_sub(disk.free)));
         }
         sleep(Duration::from_secs(1)).await;
         let (now, reads, writes) = take();
-        let (seconds, writes) = ((now - began).as_secs_f64(), writes.since(&writes_before));
+        let seconds = (now - began).as_secs_f64();
+        let writes = writes.since(&writes_before);
         let [p50_ms, p99_ms] = [0.5, 0.99]
             .map(|it| 1000.0 * writes.quantile(it))
             .map(|it| if it.is_finite() { it } else { 0.0 });
@@ -60,7 +62,8 @@ async fn sample(node: &Shared, view: &dyn View, setup: &Setup, data_groups: &[Gr
 }
 
 async fn follow_leader(node: &Shared, group: &Group) {
-    let (mut leader, mut last) = (group.leader(), None);
+    let mut leader = group.leader();
+    let mut last = None;
     leader.mark_changed();
     while leader.changed().await.is_ok() {
         let Some(ballot) = *leader.borrow_and_update() else {

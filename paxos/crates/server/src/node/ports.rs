@@ -117,7 +117,8 @@ impl<R> Ports<R> {
             listeners.push(listener);
             Ok::<_, StartError>(Some(local))
         };
-        let (plain, tls) = (bind(plain, None)?, bind(tls, acceptor)?);
+        let plain = bind(plain, None)?;
+        let tls = bind(tls, acceptor)?;
         Ok(Port { listeners, plain, tls })
     }
 
@@ -127,7 +128,9 @@ impl<R> Ports<R> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (tasks, startup, replica) = (Tasks::default(), self.startup.clone(), Arc::clone(&self.replica));
+        let tasks = Tasks::default();
+        let startup = self.startup.clone();
+        let replica = Arc::clone(&self.replica);
         tasks.spawn(server(Clients {
             startup,
             loaded: self.loaded.clone(),

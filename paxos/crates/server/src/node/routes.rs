@@ -46,7 +46,8 @@ impl Instance {
     }
 
     pub(super) async fn full_status(&self) -> FullReport {
-        let (data_bytes, mut status) = (self.running.data_bytes().await, self.status().await);
+        let data_bytes = self.running.data_bytes().await;
+        let mut status = self.status().await;
         status.report.data_bytes = data_bytes;
         status
     }
@@ -58,7 +59,8 @@ impl Instance {
     }
 
     async fn metrics(&self) -> Response {
-        let (node, mut to) = (&*self.local.0, Exposition::default());
+        let node = &*self.local.0;
+        let mut to = Exposition::default();
         self.running.metrics(&mut to).await;
         to.family("process_uptime_seconds", Kind::Gauge, "Time since the server started");
         to.value(&[], node.started.elapsed().as_secs());
@@ -180,7 +182,8 @@ fn probes(node: &Arc<Instance>) -> Router {
 
 /// A removed node would hold each request until it times out. Closing the connection moves the client elsewhere.
 pub(super) fn unless_removed(first: &Group, routes: Router) -> Router {
-    let (id, membership) = (first.node(), first.membership());
+    let id = first.node();
+    let membership = first.membership();
     routes.layer(middleware::from_fn(move |request: Request, next: Next| {
         let now = membership.borrow();
         let is_removed = now.member(id).is_none() && now.removed.contains(&id);
@@ -234,7 +237,8 @@ async fn chosen(State(node): Node) -> Response {
 
 /// What the web page shows.
 async fn overview(State(node): Node, headers: HeaderMap) -> Json<Value> {
-    let (Instance { local, running, .. }, own) = (&*node, node.full_status().await);
+    let Instance { local, running, .. } = &*node;
+    let own = node.full_status().await;
     let (usage, history) = running.page_data(&own.report).await;
     let fetch = |other, timeout| running.report_of(local, other, &headers, timeout);
     let mut overview = http::overview(local.0.program, own.report, fetch).await;

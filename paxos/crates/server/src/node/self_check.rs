@@ -22,7 +22,8 @@ pub(super) async fn run(local: &LocalNode, setup: &Setup, layout: &Layout) {
     needed.retain(|path| path.is_dir() || path.extension().is_some_and(|it| it == "db"));
     needed.insert(0, root);
     loop {
-        let (node, needed) = (local.clone(), needed.clone());
+        let node = local.clone();
+        let needed = needed.clone();
         let Ok(found) = setup.prober.platform.blocking(move || check(&node, &needed).err()).await else {
             return;
         };

@@ -62,7 +62,8 @@ pub(super) struct Restoring<H> {
 
 impl<H: ShardHost> Restoring<H> {
     pub(super) fn new(host: H, setup: Setup, manifest: &Manifest, local: LocalNode) -> Self {
-        let (peer, is_marked) = (manifest.peer.clone(), manifest.is_sharded().into());
+        let peer = manifest.peer.clone();
+        let is_marked = manifest.is_sharded().into();
         Self { host: Arc::new(host), setup, peer, local, is_marked, loading: Mutex::default() }
     }
 
@@ -77,7 +78,9 @@ impl<H: ShardHost> Restoring<H> {
         let _loading = self.loading.lock().await;
         // An interrupted attempt may have left files.
         self.host.delete(group).await?;
-        let (host, setup, cluster) = (Arc::clone(&self.host), self.setup.clone(), self.local.0.owner.cluster);
+        let host = Arc::clone(&self.host);
+        let setup = self.setup.clone();
+        let cluster = self.local.0.owner.cluster;
         let load = move || {
             let (location, source) = setup.open_source(cluster)?;
             host.load(group, source.start(&Startup::default()))
@@ -131,7 +134,8 @@ pub(super) fn register(
     placement: Placement,
     is_permanent: bool,
 ) -> Placement {
-    let (groups, is_marked) = (manifest.groups, manifest.is_sharded());
+    let groups = manifest.groups;
+    let is_marked = manifest.is_sharded();
     local.0.sharding.send_replace(Some(Sharding {
         placement: placement.clone(),
         groups,
@@ -167,7 +171,8 @@ async fn try_create(
     setup: &Setup,
     restorers: Option<&BTreeSet<NodeId>>,
 ) -> Result<(), placement::Error> {
-    let (placement, automatic) = (&sharding.placement, &setup.config.automatic);
+    let placement = &sharding.placement;
+    let automatic = &setup.config.automatic;
     let map = placement.map().await?;
     if !map.groups.is_empty() {
         return Ok(());

@@ -54,7 +54,8 @@ impl<'a> Opening<'a> {
         startup: &'a Startup,
         source: Option<(&'a Location, Unread)>,
     ) -> Self {
-        let (groups, is_sharded) = (manifest.groups, manifest.is_sharded());
+        let groups = manifest.groups;
+        let is_sharded = manifest.is_sharded();
         let member = Member::voter(NodeId(manifest.node), manifest.peer.clone());
         Self {
             directory,

@@ -68,7 +68,8 @@ impl Drop for Registration {
 
 impl Start<'_> {
     pub(super) async fn run(&self, setup: Setup, application: Boxed) -> Result<Started> {
-        let (config, own_protocol) = (self.config, application.protocol());
+        let config = self.config;
+        let own_protocol = application.protocol();
         // Nothing is created in a directory that is not this program's.
         let is_adopted = inspect(&setup, self.layout)?;
         // Nor is one created for a node that has no cluster to start or to join.
@@ -141,7 +142,8 @@ impl Start<'_> {
     }
 
     async fn find_cluster(&self, setup: Setup, protocol: &dyn Protocol, is_adopted: bool) -> Result<Launch> {
-        let (program, node) = (setup.program, &self.config.node);
+        let program = setup.program;
+        let node = &self.config.node;
         if is_adopted {
             let name = node.cluster_name.as_deref().unwrap_or(program.name);
             return Ok(Launch::adopt(setup, ClusterId::from_name(name)));
@@ -171,7 +173,8 @@ impl Start<'_> {
         endpoint: &str,
     ) -> Result<(Box<dyn Transport>, Option<client::Server>)> {
         let Launch { setup, manifest, .. } = launch;
-        let (mut config, security) = (launch.tcp_config(endpoint), setup.prober.security.clone());
+        let mut config = launch.tcp_config(endpoint);
+        let security = setup.prober.security.clone();
         config.max_inbound_connections = self.layout.peer_connections;
         let is_tcp = setup.program.transport().is_none() && self.config.platform.is_none();
         if !self.layout.accepts_handles || setup.is_witness || !is_tcp {
@@ -190,18 +193,19 @@ impl Start<'_> {
         claim: &Arc<Claim>,
         mut application: Boxed,
     ) -> Result<(Boxed, Stores, bool)> {
-        let (is_new, is_loading) = (
-            claim.is_new(launch.setup.program, self.layout),
-            launch.manifest.restore_phase() == Phase::Loading,
-        );
+        let is_new = claim.is_new(launch.setup.program, self.layout);
+        let is_loading = launch.manifest.restore_phase() == Phase::Loading;
         // Otherwise the manifest is written under the log's lock. A restore records its random cluster id first, so
         // that it resumes under the same id if it is interrupted.
         if is_new || is_loading {
             launch.save()?;
         }
-        let (setup, manifest) = (launch.setup.clone(), launch.manifest.clone());
+        let setup = launch.setup.clone();
+        let manifest = launch.manifest.clone();
         // The directory stays locked while this runs, even if the start is cancelled.
-        let (claim, layout, startup) = (Arc::clone(claim), self.layout.clone(), self.startup.clone());
+        let claim = Arc::clone(claim);
+        let layout = self.layout.clone();
+        let startup = self.startup.clone();
         let open = move || {
             let opened = open_directory(&setup, &manifest, &claim, &layout, &startup, &mut *application);
             // No other node has seen the new cluster id, so the next attempt may use another file.

@@ -86,14 +86,17 @@ impl Application for Witness {
     }
 
     async fn start(self: Box<Self>, starting: &Starting) -> Result<((), Arc<dyn Running>)> {
-        let (manifest, mut groups) = (&starting.manifest, Vec::new());
+        let manifest = &starting.manifest;
+        let mut groups = Vec::new();
         for id in self.layout().all_groups(manifest.groups) {
             let group = starting.node.witness_group(id, manifest.initial_membership()).await;
             groups.push(group.map_err(|error| StartError::Group(id.0, error))?);
         }
         tracing::info!(node = manifest.node, "running as a witness");
-        let (local, data_dir) = (starting.local.clone(), starting.setup.config.data_dir.clone());
-        let (logs, announcing) = (Logs(groups), Tasks::default());
+        let local = starting.local.clone();
+        let data_dir = starting.setup.config.data_dir.clone();
+        let logs = Logs(groups);
+        let announcing = Tasks::default();
         announcing.spawn(announce(local.clone(), logs.clone()));
         Ok(((), Arc::new(Voting { logs, local, data_dir, _announcing: announcing })))
     }

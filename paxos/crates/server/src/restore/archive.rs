@@ -37,7 +37,8 @@ impl Archive {
     pub(crate) fn plan(history: History, point: &RestorePoint) -> Result<Self> {
         let positions = positions(&point.0, &history.manifest.groups)?;
         let time = if let Point::Time(time) = point.0 { Some(time) } else { None };
-        let (catalogs, mut groups) = (history.catalogs()?, Vec::new());
+        let catalogs = history.catalogs()?;
+        let mut groups = Vec::new();
         let shortfalls =
             if point.0 == Point::Latest { Shortfall::all(&history, &catalogs)? } else { Vec::new() };
         for catalog in catalogs {
@@ -75,7 +76,8 @@ impl Archive {
         startup: &Startup,
         is_selected: impl Fn(GroupId) -> bool,
     ) -> Result<Vec<(M::Opened, Replayed)>> {
-        let (mut restored, mut time) = (Vec::new(), self.time);
+        let mut restored = Vec::new();
+        let mut time = self.time;
         for (catalog, position) in &self.groups {
             let group = catalog.group;
             if position.is_none() && !is_selected(group) {
@@ -147,7 +149,8 @@ impl Archive {
         machines: &mut M,
         startup: &Startup,
     ) -> Result<(Replay<M>, Plan, Progress)> {
-        let (group, mut plan) = (catalog.group, catalog.plan(target)?);
+        let group = catalog.group;
+        let mut plan = catalog.plan(target)?;
         let newest = plan.base;
         let older = catalog.bases.iter().rev().filter(|base| base.last <= newest.last && **base != newest);
         let mut fallbacks = older.filter_map(|base| catalog.plan_from(base, target).ok());
@@ -190,7 +193,8 @@ fn positions(point: &Point, groups: &[GroupId]) -> Result<BTreeMap<GroupId, Posi
 }
 
 fn first_commands(mut entry: Entry, count: usize) -> Result<Entry> {
-    let (slot, held) = (entry.slot, entry.commands.len());
+    let slot = entry.slot;
+    let held = entry.commands.len();
     ensure!(count <= held, "slot {slot} has only {held} commands, not {count}; see 'archive log'");
     entry.commands.truncate(count);
     entry.digest = None;

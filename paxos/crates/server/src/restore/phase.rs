@@ -96,9 +96,10 @@ mod tests {
 
     #[test]
     fn a_restart_never_skips_a_phase() {
-        let (first, other) =
-            (|members| Record::loading(String::new(), members), || Record::catching_up(String::new()));
-        let (loads, follows) = ([Loading, AwaitingMajority, Copying], [CatchingUp, AwaitingMajority]);
+        let first = |members| Record::loading(String::new(), members);
+        let other = || Record::catching_up(String::new());
+        let loads = [Loading, AwaitingMajority, Copying];
+        let follows = [CatchingUp, AwaitingMajority];
         assert_eq!(restarts(first(3), true, false, &loads), [Loading, AwaitingMajority, Complete, Complete]);
         assert_eq!(restarts(first(3), true, true, &loads), [Loading, AwaitingMajority, Copying, Complete]);
         assert_eq!(restarts(first(1), true, false, &[Loading]), [Loading, Complete]);

@@ -143,8 +143,11 @@ impl<M: Machines> Replay<M> {
         scrutiny: Scrutiny,
         progress: &mut Progress,
     ) -> Result<Self> {
-        let (group, slot, mut base) = (object.group, object.last, history.base(object)?);
-        let (recorded, mut opened) = (base.digest, machines.open(group).context("cannot open the state")?);
+        let group = object.group;
+        let slot = object.last;
+        let mut base = history.base(object)?;
+        let recorded = base.digest;
+        let mut opened = machines.open(group).context("cannot open the state")?;
         let restored = M::machine(&mut opened).restore(slot, &mut BaseReader(&mut base, progress));
         // If the object is at fault, its error says more than the machine's.
         base.finish()?;
@@ -223,7 +226,8 @@ impl<M: Machines> Replay<M> {
     }
 
     fn apply(&mut self, skipped: Vec<ApplyCommand>) -> Result<()> {
-        let (machine, upto) = (M::machine(&mut self.opened), self.reached.slot);
+        let machine = M::machine(&mut self.opened);
+        let upto = self.reached.slot;
         let first = machine.applied().next();
         if upto < first {
             return Ok(());

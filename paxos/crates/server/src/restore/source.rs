@@ -109,7 +109,8 @@ impl Location {
     /// Stands in for the id of a backup at a URL. It depends only on the settings, so that a restored node recognizes
     /// its own restore while the store is down, and after the archive has grown or expired.
     pub(crate) fn url_id(&self) -> String {
-        let (url, history) = (self.name.to_string_lossy(), self.history.as_deref().unwrap_or_default());
+        let url = self.name.to_string_lossy();
+        let history = self.history.as_deref().unwrap_or_default();
         let hash = ClusterId::from_name(&format!("{} {history} {}", url.trim_end_matches('/'), self.point));
         format!("url-{hash}")
     }

@@ -70,8 +70,8 @@ impl Subcommands {
         let run: Run = Box::new(|matches, http| {
             let flags = matches.subcommand().map_or(matches, |(_, flags)| flags);
             let Target { endpoints, timeout } = Target::from_arg_matches(flags).map_err(Failure::usage)?;
-            let (action, admin) =
-                (C::from_arg_matches(matches).map_err(Failure::usage)?, Admin::over(http, endpoints));
+            let action = C::from_arg_matches(matches).map_err(Failure::usage)?;
+            let admin = Admin::over(http, endpoints);
             block_on(async {
                 run(action, admin.with_timeout(timeout)).await.map(|()| Exit::Ok).map_err(to_failure)
             })

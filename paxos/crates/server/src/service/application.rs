@@ -49,7 +49,8 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
     type Replica = R;
 
     fn layout(&self) -> Layout {
-        let (shards, entries) = (self.state.shards(), DataDir::new(self.program, Path::new("")).entries());
+        let shards = self.state.shards();
+        let entries = DataDir::new(self.program, Path::new("")).entries();
         Layout {
             groups: Some(shards + 1),
             is_sharded: shards > 0,
@@ -67,7 +68,9 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
     fn open(&mut self, opening: &mut Opening<'_>) -> Result<()> {
         self.data = DataDir::new(self.program, opening.directory);
         self.data.has_peers = opening.has_peers;
-        let (program, data, startup) = (self.program, &self.data, opening.startup);
+        let program = self.program;
+        let data = &self.data;
+        let startup = opening.startup;
         match &self.state {
             State::Single { open, import } => {
                 let load = |source| match (source, import) {
@@ -92,7 +95,9 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
 
     async fn start(self: Box<Self>, starting: &Starting) -> Result<(R, Arc<dyn Running>)> {
         let Self { state, data, opened, is_restored, .. } = *self;
-        let (open, root, is_sharded) = (state.open_machine(), data.clone(), state.shards() > 0);
+        let open = state.open_machine();
+        let root = data.clone();
+        let is_sharded = state.shards() > 0;
         let reopen =
             move |group| Ok(open(&if is_sharded { root.shard(group) } else { root.clone() })?.into_machine());
         let draining = Draining(starting.local.0.state.watch());

@@ -51,10 +51,12 @@ impl Backups {
         scratch: &Path,
         mut to: impl Write,
     ) -> anyhow::Result<BackupHeader> {
-        let (program, groups) = (self.http.program, self.shards + 1);
+        let program = self.http.program;
+        let groups = self.shards + 1;
         ensure!(directories.iter().all(|it| it.groups == groups), "it has another number of shards");
         let mut salvage = Salvage::open(program, directories, scratch, Layout::default().log, &[]).await?;
-        let (paths, mut headers) = (salvage.paths(), Vec::new());
+        let paths = salvage.paths();
+        let mut headers = Vec::new();
         for group in (GROUP.0..=self.shards.max(1).into()).map(GroupId) {
             let open = |index: usize| {
                 let data = DataDir::new(program, &paths[index]);
@@ -115,7 +117,8 @@ impl BackupFormat for Backups {
     }
 
     fn machines(&self, scratch: &Path) -> io::Result<OpenMachine> {
-        let (open, data) = (Arc::clone(&self.open), DataDir::new(self.http.program, scratch));
+        let open = Arc::clone(&self.open);
+        let data = DataDir::new(self.http.program, scratch);
         Ok(Box::new(move |group| {
             let data = data.shard(group);
             data.make_empty()?;

@@ -48,8 +48,8 @@ impl DataDir {
 
     /// The size of a shard's files, or of its largest snapshot, since a state in memory has no files. Blocks.
     pub(crate) fn shard_bytes(&self, group: GroupId) -> u64 {
-        let (parent, plugin) =
-            (self.root.join("snapshots"), self.program.plugins.of::<SnapshotPlugin>().next());
+        let parent = self.root.join("snapshots");
+        let plugin = self.program.plugins.of::<SnapshotPlugin>().next();
         let store = plugin.map_or(parent.clone(), |plugin| directory::of_plugin(&parent, plugin.name));
         let snapshots = sizes_in(&store.join(format!("group-{group}")));
         snapshots.into_iter().fold(sizes_in(&self.shard(group).root).iter().sum(), u64::max)

@@ -77,17 +77,21 @@ impl Host {
 
     /// Offers the replica to clients once it is prepared and votes.
     fn insert(&self, replica: Arc<dyn Serving>) {
-        let (group, tasks, is_offered) =
-            (replica.group().id(), Tasks::default(), Arc::<AtomicBool>::default());
-        let (serving, offered) = (Arc::clone(&replica), Arc::clone(&is_offered));
-        let (local, clients) = (self.local.clone(), self.clients.clone());
+        let group = replica.group().id();
+        let tasks = Tasks::default();
+        let is_offered = Arc::<AtomicBool>::default();
+        let serving = Arc::clone(&replica);
+        let offered = Arc::clone(&is_offered);
+        let local = self.local.clone();
+        let clients = self.clients.clone();
         tasks.spawn(async move {
             local.0.state.wait_for(NodeState::admits_clients).await;
             if let Err(why) = serving.prepare().await {
                 return local.halt(format_args!("group {group}: {why}"));
             }
             // A learner would forward writes to a restored group whose only voter does not serve yet.
-            let (own, mut membership) = (serving.group().node(), serving.group().membership());
+            let own = serving.group().node();
+            let mut membership = serving.group().membership();
             if membership.wait_for(|now| now.voters().any(|voter| voter == own)).await.is_ok() {
                 serving.offer(&clients);
                 offered.store(true, Relaxed);
@@ -100,7 +104,8 @@ impl Host {
 #[async_trait]
 impl placement::Host for Host {
     async fn open(&self, node: &Node, group: GroupId, origin: Origin) -> Result<(), HostError> {
-        let (open, data) = (Arc::clone(&self.open), self.data.shard(group));
+        let open = Arc::clone(&self.open);
+        let data = self.data.shard(group);
         let opened =
             spawn_blocking(move || directory::create(&data.root).and_then(|()| open(&data))).await??;
         self.start(node, group, origin, opened).await

@@ -24,7 +24,8 @@ pub(super) async fn freeze(group: &Group, poison: &Poison, reopen: &Reopen) -> R
         }
         // The node has dropped its machine, so this does what a restart would.
         PoisonState::Failed => {
-            let (group, reopen) = (group.clone(), Arc::clone(reopen));
+            let group = group.clone();
+            let reopen = Arc::clone(reopen);
             let replay = move || {
                 let mut machine = reopen(group.id())?;
                 Handle::current().block_on(group.replay_before_failure(&mut machine))?;

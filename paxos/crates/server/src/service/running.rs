@@ -58,7 +58,8 @@ impl RunningService {
         replicas: Replicas,
         reopen: Reopen,
     ) -> Self {
-        let (local, clients) = (local.clone(), clients.clone());
+        let local = local.clone();
+        let clients = clients.clone();
         Self { local, replicas, groups: *groups, clients, backups: Arc::new(Semaphore::new(1)), reopen }
     }
 
@@ -146,7 +147,8 @@ impl Running for RunningService {
     }
 
     fn amend(&self, FullReport { report, .. }: &mut FullReport) {
-        let ((active, own), serving) = (self.versions(), self.serving());
+        let (active, own) = self.versions();
+        let serving = self.serving();
         for replica in serving {
             let alarms = replica.alarm().into_iter().chain(replica.timer_alarm());
             report.alarms.extend(alarms.map(|alarm| format!("group {}: {alarm}", replica.group().id())));
@@ -164,7 +166,8 @@ impl Running for RunningService {
     }
 
     async fn metrics(&self, to: &mut Exposition) {
-        let (mut gauges, free) = (BTreeMap::<_, u64>::new(), self.local.0.observations.borrow().disk.0);
+        let mut gauges = BTreeMap::<_, u64>::new();
+        let free = self.local.0.observations.borrow().disk.0;
         let own = [
             (
                 "paxos_server_connected_clients",
@@ -220,7 +223,8 @@ async fn save_backup(
     query: Option<String>,
     may_rescue: bool,
 ) -> Result<Body, HttpError> {
-    let (replica, node) = (service.select(query.as_deref())?, &*service.local.0);
+    let replica = service.select(query.as_deref())?;
+    let node = &*service.local.0;
     if let Some(alarm) = replica.alarm() {
         return Err(unavailable(alarm));
     }

@@ -90,7 +90,8 @@ type Target = (String, Option<GroupId>);
 /// The databases that the nodes in `--endpoints` should have. One that is not open, or on a node that does not
 /// answer, fails when it is called.
 async fn targets(admin: &Admin) -> Result<Vec<Target>> {
-    let (client, mut targets) = (admin.client(), Vec::new());
+    let client = admin.client();
+    let mut targets = Vec::new();
     for (endpoint, (_, answer)) in client.endpoints.iter().zip(client.ask_all().await) {
         match answer.ok().and_then(|full| Some((full.report.node_id, full.placement?))) {
             Some((node, placement)) => {
@@ -114,7 +115,8 @@ fn shards(placement: PlacementReport) -> Result<Vec<GroupPlacement>> {
 }
 
 async fn call(admin: &Admin, (endpoint, group): &Target, operation: &str) -> Result<String, CallFailure> {
-    let (http, timeout) = (&admin.http, admin.client().timeout);
+    let http = &admin.http;
+    let timeout = admin.client().timeout;
     // A node that hangs must not use up the long timeout.
     http.status(endpoint, timeout).await?;
     let path = http.group_path(&format!("sql/{operation}"), *group);
@@ -148,7 +150,8 @@ async fn compare(admin: &Admin) -> Result<()> {
             admin.members().await?.iter().filter(|it| !it.is_witness()).map(|it| it.id).collect(),
         )],
     };
-    let (reports, mut compared) = (admin.status().await, 0);
+    let reports = admin.status().await;
+    let mut compared = 0;
     for (group, members) in groups {
         let target = |id: u64| {
             let found = reports.iter().find(|(_, report)| report.as_ref().is_ok_and(|it| it.node_id == id));

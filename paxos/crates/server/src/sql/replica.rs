@@ -247,7 +247,8 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
     }
 
     async fn operate(&self, operation: &str) -> Result<String, HttpError> {
-        let (group, database) = (self.group(), &self.sql.database);
+        let group = self.group();
+        let database = &self.sql.database;
         let result = match operation {
             // An idle replica checks its health only when something wakes it.
             "verify" => {

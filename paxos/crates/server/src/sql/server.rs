@@ -23,7 +23,8 @@ impl<S: SqlService> Server<SqlReplica<S>> {
 
     /// Like [`sqlite`](Self::sqlite), with other limits and timeouts.
     pub fn sqlite_with(name: &'static str, options: Options) -> Self {
-        let (for_open, for_import) = (options.clone(), options.clone());
+        let for_open = options.clone();
+        let for_import = options.clone();
         let mut server = Self::new(
             name,
             Arc::new(move |data| {

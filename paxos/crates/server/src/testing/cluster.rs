@@ -270,7 +270,8 @@ impl<S: Service> Cluster<S> {
         open: impl Fn(&Path) -> io::Result<Machine<V>>,
     ) -> Replica<V> {
         self.kill(node).await;
-        let (hardware, directory) = (&self.hardware, self.hardware.directory(node, "state"));
+        let hardware = &self.hardware;
+        let directory = self.hardware.directory(node, "state");
         let mut machine = released(|| open(&directory), |it| it.kind() == io::ErrorKind::ResourceBusy).await;
         if TypeId::of::<V>() != TypeId::of::<S>() {
             self.stop_comparing();

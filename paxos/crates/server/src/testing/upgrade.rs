@@ -283,7 +283,8 @@ async fn save_snapshots(cluster: &Cluster<impl Service>) -> Checked {
 /// Waits until the running nodes are at the same slot, and compares their digests.
 async fn compare(cluster: &Cluster<impl Service>) -> Checked {
     let digests = async || {
-        let (mut slots, mut digests) = (BTreeSet::new(), BTreeSet::new());
+        let mut slots = BTreeSet::new();
+        let mut digests = BTreeSet::new();
         for group in cluster.groups().into_values() {
             group.read_barrier().await.ok()?;
             let (slot, source) =

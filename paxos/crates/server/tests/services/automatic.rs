@@ -41,7 +41,8 @@ fn empty_nodes_bootstrap_only_when_permitted_and_complete_and_can_restore_a_back
             discover(&cluster)
         )
     };
-    let (as_client, bootstrap) = (bootstrap("client"), bootstrap("node-1"));
+    let as_client = bootstrap("client");
+    let bootstrap = bootstrap("node-1");
     let await_waiting = |cluster: &Cluster, node| {
         drop(eventually("waiting for a node that has data", || {
             cluster.curl(&cluster.http(node), "/readyz", &[])
@@ -147,7 +148,8 @@ fn dead_spares_are_removed_and_a_voter_in_maintenance_is_not_replaced() {
 #[ignore = "slow"]
 fn without_discovery_a_dead_learner_is_removed_only_if_it_is_a_spare() {
     let mut cluster = Cluster::new("ledger");
-    let (flags, seed) = ("--voters 3 --replace-after 3s", cluster.peer(1));
+    let flags = "--voters 3 --replace-after 3s";
+    let seed = cluster.peer(1);
     let join = |cluster: &mut Cluster, node| {
         cluster.start(node, &format!("--join {seed} --peer {} {flags}", cluster.peer(node)));
     };

@@ -73,7 +73,8 @@ fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
     let mut cluster = Cluster::secure("ledger");
     fs::write(cluster.path("monitor"), "look").unwrap();
     cluster.start(1, &format!("--cluster 1={} --monitor-password-file monitor", cluster.peer(1)));
-    let (http, login) = (cluster.http(1), "-uany:open: sesame");
+    let http = cluster.http(1);
+    let login = "-uany:open: sesame";
     eventually("ready\n 200", || cluster.curl(&http, "/readyz", &[]));
     assert_eq!([cluster.curl(&http, "/livez", &[]), cluster.get(1, "/")], ["ok\n 200", "EUR 0 200"]);
     for (method, path, expected) in [
@@ -109,7 +110,8 @@ fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
 
 #[test]
 fn a_node_is_protected_from_a_second_process_and_from_another_program() {
-    let (mut locks, orders) = (Cluster::new("locks"), Cluster::new("orders"));
+    let mut locks = Cluster::new("locks");
+    let orders = Cluster::new("orders");
     locks.start(1, &format!("--cluster 1={}", locks.peer(1)));
     eventually("1 of 1 voters", || locks.run(&locks.remote("status")).1);
     let same_directory = format!(

@@ -106,7 +106,9 @@ impl<const BUG: u8> TypedWorkload for Simulated<BUG> {
 
     /// Knows only what the clients were promised.
     fn auditor(&self) -> Option<TypedAuditor<Self>> {
-        let (mut leases, mut holder, mut last) = (BTreeMap::new(), None, 0);
+        let mut leases = BTreeMap::new();
+        let mut holder = None;
+        let mut last = 0;
         Some(Box::new(move |command, reply| {
             let Ok(token) = reply else { return Ok(()) };
             if token <= std::mem::replace(&mut last, token) {
@@ -186,7 +188,8 @@ pub(crate) async fn proxy(
     deaf: watch::Receiver<usize>,
 ) {
     while let Ok((mut from, _)) = listener.accept().await {
-        let (target, mut deaf) = (target.clone(), deaf.clone());
+        let target = target.clone();
+        let mut deaf = deaf.clone();
         tokio::spawn(async move {
             let mut to = TcpStream::connect(target).await?;
             from.set_nodelay(true).and(to.set_nodelay(true))?;
@@ -201,12 +204,14 @@ pub(crate) async fn proxy(
 
 /// Takes the lock once, and returns its token and the time for which it could rely on it.
 async fn hold(service: &Handle<Coordinator>) -> Option<(u64, Instant, Instant)> {
-    let (asked, ttl) = (Instant::now(), Duration::from_millis(600));
+    let asked = Instant::now();
+    let ttl = Duration::from_millis(600);
     let lease = service.call(&Command::Grant(ttl)).await.ok()?.ok()?;
     service.wait_for(&LOCK.into(), BTreeMap::is_empty).await.ok()?;
     let token = service.call(&acquire(lease)).await.ok()?.ok()?;
     // The service counts whole milliseconds.
-    let (from, mut until) = (Instant::now(), asked + ttl - Duration::from_millis(2));
+    let from = Instant::now();
+    let mut until = asked + ttl - Duration::from_millis(2);
     let _ = service.call(&Command::Put { key: "output".into(), value: "0".into(), lease: None }).await;
     if fastrand::u8(..8) > 0 {
         until = until.min(Instant::now());
@@ -222,7 +227,8 @@ fn is_final(found: &BTreeMap<String, Entry>, last: &mut u64) -> bool {
 }
 
 async fn watch_remotely(service: Handle<Coordinator>) {
-    let (mut watch, mut last) = (service.watch(&"output".into()), 0);
+    let mut watch = service.watch(&"output".into());
+    let mut last = 0;
     loop {
         match watch.next().await {
             Err(Error::Unavailable(_)) => {}
@@ -256,8 +262,9 @@ async fn watch_at_node(address: String) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools"]
 async fn under_kills_pauses_and_partitions_a_lock_has_one_holder_and_watches_reach_the_final_state() {
-    let (mut cluster, proxies, deaf) =
-        (Cluster::new("coordinator"), [(); 3].map(|()| address()), watch::Sender::new(0));
+    let mut cluster = Cluster::new("coordinator");
+    let proxies = [(); 3].map(|()| address());
+    let deaf = watch::Sender::new(0);
     let start = |cluster: &mut Cluster, node| {
         let [first, second, third] = &proxies;
         cluster.start(

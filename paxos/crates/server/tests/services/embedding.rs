@@ -52,8 +52,9 @@ pub(crate) async fn start<R: Clone + Send + Sync + 'static>(server: Server<R>, c
 
 #[tokio::test]
 async fn a_cluster_is_moved_to_another_node_from_rust_and_its_leader_task_follows() {
-    let (directory, peers, (leaders, mut seen)) =
-        (tempfile::tempdir().unwrap(), [address(), address()], mpsc::unbounded_channel());
+    let directory = tempfile::tempdir().unwrap();
+    let peers = [address(), address()];
+    let (leaders, mut seen) = mpsc::unbounded_channel();
     let server = |leaders: mpsc::UnboundedSender<u64>| {
         Server::in_memory("counter", Counter::default()).leader_task(move |_, token| {
             let _ = leaders.send(token.node.0);
@@ -82,7 +83,8 @@ async fn a_cluster_is_moved_to_another_node_from_rust_and_its_leader_task_follow
 
 #[tokio::test]
 async fn any_state_machine_is_imported_backed_up_and_restored() {
-    let (directory, peer) = (tempfile::tempdir().unwrap(), address());
+    let directory = tempfile::tempdir().unwrap();
+    let peer = address();
     let path = |name| directory.path().join(name);
     let server = || {
         let initial =
@@ -111,9 +113,10 @@ async fn any_state_machine_is_imported_backed_up_and_restored() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_remote_handle_never_carries_its_session_into_a_restored_cluster() {
-    let (directory, peer) = (tempfile::tempdir().unwrap(), address());
-    let (server, backup) =
-        (|| Server::in_memory("counter", Counter::default()), directory.path().join("backup"));
+    let directory = tempfile::tempdir().unwrap();
+    let peer = address();
+    let server = || Server::in_memory("counter", Counter::default());
+    let backup = directory.path().join("backup");
     let connect =
         || client::connect::<Counter>(ClientConfig::new(ClusterId::from_name("counter"), GROUP, [&peer]));
     let node = start(server(), alone(&directory.path().join("old"), &peer)).await;
@@ -143,7 +146,8 @@ async fn a_task_that_panics_fails_its_node() {
 #[tokio::test]
 async fn a_handle_serves_nothing_until_a_majority_has_the_restored_data() {
     let directory = tempfile::tempdir().unwrap();
-    let (backup, peers) = (directory.path().join("backup"), [address(), address(), address()]);
+    let backup = directory.path().join("backup");
+    let peers = [address(), address(), address()];
     let server = || Server::in_memory("counter", Counter::default());
     let old = start(server(), alone(&directory.path().join("old"), &address())).await;
     old.replica().handle().call(&7).await.unwrap();
@@ -157,7 +161,8 @@ async fn a_handle_serves_nothing_until_a_majority_has_the_restored_data() {
     };
 
     let first = server().start(restored(1)).await.unwrap();
-    let (counter, group) = (first.replica().handle(), first.replica().group());
+    let counter = first.replica().handle();
+    let group = first.replica().group();
     group.read_barrier().await.unwrap();
     assert!(matches!(counter.query(&()).await, Err(Error::Unavailable(_))));
     assert!(matches!(group.propose("any".into()).await, Err(paxos::ProposeError::Stopped(_))));

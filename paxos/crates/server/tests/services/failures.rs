@@ -13,7 +13,8 @@ use crate::tally::{Command::Add, Tally};
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn commands_execute_once_with_the_same_time_and_seed_everywhere_through_kills_and_partitions() {
-    let (began, mut cluster) = (SystemTime::now(), Cluster::start(Tally::default()).await);
+    let began = SystemTime::now();
+    let mut cluster = Cluster::start(Tally::default()).await;
     cluster.network().set_faults(Faults {
         delay: Duration::from_millis(5)..Duration::from_millis(20),
         ..Faults::default()

@@ -61,7 +61,8 @@ async fn each_command_appears_once_with_its_reply_on_any_node_through_kills() {
         sleep(Duration::from_millis(1_300)).await;
         cluster.restart(leader).await;
     }
-    let (sent, mut position) = (calls.await.unwrap(), Position::default());
+    let sent = calls.await.unwrap();
+    let mut position = Position::default();
     assert!(sent.iter().any(|(_, reply)| reply.is_none()));
     for (expected, node) in sent.into_iter().zip((1..=3).cycle()) {
         let mut feed = Feed::new(&cluster.replica(node).handle(), position);
@@ -148,12 +149,10 @@ async fn the_feed_of_a_sharded_service_covers_all_shards() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_keeps_earlier_positions_undoes_later_ones_and_raises_fencing_tokens() {
-    let (directory, server) =
-        (tempfile::tempdir().unwrap(), || Server::in_memory("account", Large::default()));
-    let (file, mut node) = (
-        directory.path().join("backup"),
-        start(server(), alone(&directory.path().join("0"), &address())).await,
-    );
+    let directory = tempfile::tempdir().unwrap();
+    let server = || Server::in_memory("account", Large::default());
+    let file = directory.path().join("backup");
+    let mut node = start(server(), alone(&directory.path().join("0"), &address())).await;
     node.replica().handle().call(&1).await.unwrap();
     let kept = Feed::from_end(&node.replica().handle()).await.unwrap().position();
     node.admin().backup(&file).await.unwrap();

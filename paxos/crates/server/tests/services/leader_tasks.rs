@@ -41,7 +41,8 @@ async fn deliver(
     replica: Replica<Outbox>,
     sent: Arc<Mutex<Vec<u64>>>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let (outbox, mut applied) = (replica.handle(), replica.applied());
+    let outbox = replica.handle();
+    let mut applied = replica.applied();
     loop {
         while let Some((id, _)) = outbox.query(&()).await? {
             sent.lock().unwrap().push(id);
@@ -54,10 +55,12 @@ async fn deliver(
 
 #[tokio::test(start_paused = true)]
 async fn every_side_effect_happens_at_least_once_through_failovers() {
-    let (mut cluster, sent) = (Cluster::start(Outbox::default()).await, Arc::new(Mutex::new(Vec::new())));
+    let mut cluster = Cluster::start(Outbox::default()).await;
+    let sent = Arc::new(Mutex::new(Vec::new()));
     let record = sent.clone();
     cluster.spawn(move |replica| {
-        let (group, record) = (replica.group().clone(), record.clone());
+        let group = replica.group().clone();
+        let record = record.clone();
         group.while_leader(move |_| deliver(replica.clone(), record.clone()))
     });
     let outbox = cluster.handle();
@@ -96,11 +99,13 @@ async fn a_task_is_restarted_after_an_error_and_ends_with_its_leadership() {
     let mut cluster = Cluster::start(Outbox::default()).await;
     let (report, mut events) = mpsc::unbounded_channel();
     cluster.spawn(move |replica| {
-        let (report, mut attempts) = (report.clone(), 0);
+        let report = report.clone();
+        let mut attempts = 0;
         replica.group().while_leader(move |token| {
             attempts += 1;
             report.send(("starts", token)).unwrap();
-            let (running, fails) = (Running(token, report.clone()), attempts == 1);
+            let running = Running(token, report.clone());
+            let fails = attempts == 1;
             async move {
                 let _running = running;
                 if fails { Err("the first attempt fails") } else { std::future::pending().await }

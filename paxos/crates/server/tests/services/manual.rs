@@ -45,7 +45,8 @@ fn a_cluster_is_started_rebuilt_replaced_and_restored_as_written() {
     if !has_tool("openssl") {
         return;
     }
-    let (start, exports) = (block("config check"), block("export "));
+    let start = block("config check");
+    let exports = block("export ");
     let (check, serve) = start.split_once('\n').unwrap();
     let script = [
         MACHINES.into(),

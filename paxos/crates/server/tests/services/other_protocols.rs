@@ -11,7 +11,8 @@ use crate::processes::{Cluster, eventually};
 
 fn draw(port: u16) -> String {
     let exchange = || {
-        let (mut socket, mut reply) = (TcpStream::connect(format!("{HOST}:{port}"))?, String::new());
+        let mut socket = TcpStream::connect(format!("{HOST}:{port}"))?;
+        let mut reply = String::new();
         socket.write_all(b"invoice\n")?;
         BufReader::new(socket).read_line(&mut reply)?;
         io::Result::Ok(reply)
@@ -22,7 +23,8 @@ fn draw(port: u16) -> String {
 #[test]
 #[ignore = "slow"]
 fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
-    let (mut cluster, ports) = (Cluster::new("tickets"), free_ports(3));
+    let mut cluster = Cluster::new("tickets");
+    let ports = free_ports(3);
     let bootstrap = |cluster: &mut Cluster, flags: &str| {
         (1..=3).for_each(|node| cluster.destroy(node));
         for (node, port) in (1..).zip(&ports) {

@@ -45,14 +45,18 @@ fn the_flags_of_the_node_yield_to_the_programs_own() {
 
 #[tokio::test]
 async fn the_node_is_administered_on_the_programs_port_and_a_long_poll_is_answered_at_the_end() {
-    let (directory, own, peer) = (tempfile::tempdir().unwrap(), address(), address());
-    let (root, (polls, mut polling)) = (directory.path().display(), mpsc::unbounded_channel());
+    let directory = tempfile::tempdir().unwrap();
+    let own = address();
+    let peer = address();
+    let root = directory.path().display();
+    let (polls, mut polling) = mpsc::unbounded_channel();
     fs::write(directory.path().join("password"), "secret").unwrap();
     let flags = format!(
         "--node-id 1 --cluster 1={peer} --data-dir {root}/data --password-file {root}/password --http off \
          --advertise-http http://{own}"
     );
-    let (mut listener, mut poll) = (TcpListener::bind(&own).await.ok(), None);
+    let mut listener = TcpListener::bind(&own).await.ok();
+    let mut poll = None;
     let client = async {
         poll = Some(fetch(&own, "/"));
         polling.recv().await;
@@ -62,7 +66,8 @@ async fn the_node_is_administered_on_the_programs_port_and_a_long_poll_is_answer
     };
     let running = Server::embed(server, server().config(&parse(&flags)).unwrap(), client, async |node| {
         node.ready().await?;
-        let (counter, polls) = (node.replica().handle(), polls.clone());
+        let counter = node.replica().handle();
+        let polls = polls.clone();
         let wait = async move || {
             Ok::<_, HttpError>(counter.wait_for(&(), |_| polls.send(()).is_err()).await?.to_string())
         };
@@ -80,8 +85,9 @@ async fn the_node_is_administered_on_the_programs_port_and_a_long_poll_is_answer
 
 #[tokio::test]
 async fn a_route_learns_when_to_drain_and_routes_without_a_password_are_not_handed_out() {
-    let (directory, listen, (polls, mut polling)) =
-        (tempfile::tempdir().unwrap(), address(), mpsc::unbounded_channel());
+    let directory = tempfile::tempdir().unwrap();
+    let listen = address();
+    let (polls, mut polling) = mpsc::unbounded_channel();
     let wait = async move |Extension(draining): Extension<Draining>| {
         polls.send(()).unwrap();
         draining.wait().await;

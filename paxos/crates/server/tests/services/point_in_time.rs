@@ -109,7 +109,8 @@ fn a_service_in_memory_is_restored_from_an_archive_and_from_a_backup_at_a_url() 
         return;
     }
     let mut cluster = Cluster::new("locks");
-    let (url, backup) = (bootstrap(&mut cluster), format!("file://{}", cluster.path("saved").display()));
+    let url = bootstrap(&mut cluster);
+    let backup = format!("file://{}", cluster.path("saved").display());
     let lock = |cluster: &Cluster, path| cluster.curl(&cluster.listen(2), path, &["-X", "PUT"]);
     assert_eq!(lock(&cluster, "/printer/a"), "1 200");
     let printer = cluster.get(1, "/printer");

@@ -75,7 +75,8 @@ async fn a_new_client_halts_no_old_node_whichever_leads() {
 
 #[tokio::test]
 async fn a_leader_whose_clock_is_a_year_ahead_does_not_move_the_time() {
-    let (([one, two, three], members), year) = (bind(), Duration::from_hours(365 * 24));
+    let ([one, two, three], members) = bind();
+    let year = Duration::from_hours(365 * 24);
     let (_one, wrong) = start::<Tally>(1, one, &members, year).await;
     let _others = [
         start::<Tally>(2, two, &members, Duration::ZERO).await,

@@ -54,7 +54,8 @@ async fn write_all(seed: String, stop: Arc<AtomicBool>) -> i64 {
         config.options.deadline = Duration::from_mins(1);
         client::connect::<SqlMachine<Notes>>(config)
     };
-    let (shards, mut rounds) = (try_join_all((1..=24).map(connect)).await.unwrap(), 0);
+    let shards = try_join_all((1..=24).map(connect)).await.unwrap();
+    let mut rounds = 0;
     while !stop.load(Relaxed) {
         rounds += 1;
         for shard in &shards {
@@ -119,10 +120,12 @@ pub(crate) fn join(cluster: &mut Cluster, node: usize, flags: &str) {
 #[test]
 #[ignore = "slow"]
 fn a_sharded_service_grows_loses_a_machine_and_shrinks_without_a_failed_call() {
-    let (mut cluster, runtime) = (Cluster::new("tenants"), Runtime::new().unwrap());
+    let mut cluster = Cluster::new("tenants");
+    let runtime = Runtime::new().unwrap();
     cluster.bootstrap("");
     await_shares(&cluster, &[1, 2, 3], 24);
-    let (admin, stop) = (Admin::new("tenants", [cluster.http(1)]), Arc::new(AtomicBool::new(false)));
+    let admin = Admin::new("tenants", [cluster.http(1)]);
+    let stop = Arc::new(AtomicBool::new(false));
     // Node 1 is the only seed, although it loses half of its shards.
     let writer = runtime.spawn(write_all(cluster.peer(1), stop.clone()));
     (4..=6).for_each(|node| join(&mut cluster, node, ""));
@@ -138,8 +141,8 @@ fn a_sharded_service_grows_loses_a_machine_and_shrinks_without_a_failed_call() {
     stop.store(true, Relaxed);
     runtime.block_on(async {
         admin.drain(4, Duration::ZERO).await.unwrap();
-        let (rounds, shards) =
-            (writer.await.unwrap(), admin.connect_shards::<SqlMachine<Notes>>().await.unwrap());
+        let rounds = writer.await.unwrap();
+        let shards = admin.connect_shards::<SqlMachine<Notes>>().await.unwrap();
         let notes = try_join_all(shards.all().iter().map(|shard| shard.query(&"load".into()))).await.unwrap();
         assert!(rounds > 1 && notes.len() == 24 && notes.iter().all(|it| it.len().try_into() == Ok(rounds)));
     });

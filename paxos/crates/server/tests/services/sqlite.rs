@@ -38,8 +38,10 @@ async fn write(notes: &sql::Handle<Notes>, round: u64) {
 #[ignore = "slow"]
 async fn sql_reads_the_time_of_its_command_on_every_replica_after_restarts_and_snapshots() {
     let mut cluster = Cluster::<sql::SqlMachine<Notes>>::start_sql().await;
-    let (notes, leader) = (cluster.handle(), cluster.leader().await);
-    let (absent, restarted) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let notes = cluster.handle();
+    let leader = cluster.leader().await;
+    let absent = leader % 3 + 1;
+    let restarted = (leader + 1) % 3 + 1;
     cluster.kill(absent).await;
     for round in 0..30 {
         write(&notes, round).await;

@@ -88,7 +88,8 @@ async fn after_a_restore_tokens_rise_and_leases_expire() {
         config.node.restore = restore;
         embedding::start(Server::in_memory("coordinator", Coordinator::default()), config).await
     };
-    let (old, backup) = (start("old", None).await, directory.path().join("backup"));
+    let old = start("old", None).await;
+    let backup = directory.path().join("backup");
     lock(&old.replica().handle(), 2 * SECOND).await;
     old.admin().backup(&backup).await.unwrap();
     let mut lost = 0;

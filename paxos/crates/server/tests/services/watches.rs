@@ -77,7 +77,8 @@ async fn a_slow_watch_skips_to_the_final_answer() {
 async fn a_follower_learns_of_a_change_without_waiting_for_a_heartbeat() {
     let (cluster, follower) = start().await;
     let mut watch = cluster.replica(follower).handle().watch(&"key".into());
-    let (service, mut applied) = (cluster.handle(), cluster.replica(follower % 3 + 1).applied());
+    let service = cluster.handle();
+    let mut applied = cluster.replica(follower % 3 + 1).applied();
     put(&service, "key", 0).await;
     next(&mut watch).await.unwrap();
     for value in 1..=5 {
@@ -94,7 +95,8 @@ async fn a_follower_learns_of_a_change_without_waiting_for_a_heartbeat() {
 #[tokio::test(start_paused = true)]
 async fn idle_watches_cause_no_reads_and_let_the_group_quiesce() {
     let (cluster, follower) = start().await;
-    let (replica, service) = (cluster.replica(follower), cluster.handle());
+    let replica = cluster.replica(follower);
+    let service = cluster.handle();
     let mut waiting = wait_for_each(&replica.handle(), 1_000);
     sleep(MINUTE).await;
     let before = reads(replica.group());
@@ -130,7 +132,8 @@ async fn a_watch_that_is_cut_off_is_told_and_then_catches_up_from_a_snapshot() {
 #[tokio::test(start_paused = true)]
 async fn a_client_watches_through_failovers_and_a_restart_of_all_nodes() {
     let (mut cluster, _) = start().await;
-    let (service, mut watch) = (cluster.handle(), cluster.handle().watch(&"key".into()));
+    let service = cluster.handle();
+    let mut watch = cluster.handle().watch(&"key".into());
     assert_eq!(next(&mut watch).await, Ok(0));
     for value in 1..=6 {
         let nodes = if value % 3 == 0 { vec![1, 2, 3] } else { vec![cluster.leader().await] };

@@ -23,7 +23,8 @@ pub(super) enum Accident {
 
 /// The paths below `root`, grouped by their names without numbers, which change while a node runs.
 pub(super) fn by_kind(root: &Path) -> BTreeMap<String, Vec<PathBuf>> {
-    let (mut kinds, mut pending) = (BTreeMap::<_, Vec<_>>::new(), entries(root));
+    let mut kinds = BTreeMap::<_, Vec<_>>::new();
+    let mut pending = entries(root);
     while let Some(path) = pending.pop() {
         pending.extend(entries(&path));
         let name = path.strip_prefix(root).expect("a part of the directory").to_string_lossy();

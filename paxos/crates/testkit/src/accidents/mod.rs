@@ -47,7 +47,8 @@ fn survive(
     accident: Accident,
     random: &mut fastrand::Rng,
 ) -> Option<bool> {
-    let (root, aside) = (nodes.directory(), tempfile::tempdir().expect("a temporary directory"));
+    let root = nodes.directory();
+    let aside = tempfile::tempdir().expect("a temporary directory");
     let path = random.choice(files::by_kind(&root).remove(kind)?).filter(|path| accident.can_affect(path))?;
     println!("{accident:?}: {}", path.display());
     if accident == Accident::Older {

@@ -120,7 +120,8 @@ fn noise(seed: u64) -> impl FnMut(u64) -> u64 {
         |bits| 400 / (1 + bits % 400),
         |bits| 1 + 200 * (bits % 2),
     ];
-    let (mut state, distribution) = (seed, distributions[seed as usize % 4]);
+    let mut state = seed;
+    let distribution = distributions[seed as usize % 4];
     move |_| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         distribution(state >> 32 | 1 << 32)

@@ -236,7 +236,8 @@ impl<'w> Cluster<'w> {
         request: Request,
     ) -> Option<Token> {
         let incarnation = self.nodes[node].instance(group)?.incarnation();
-        let (token, world) = (self.new_token(), &mut self.world);
+        let token = self.new_token();
+        let world = &mut self.world;
         let gives_up = world.has(Fault::Oddities) && world.random.chance(30);
         let timeout = if gives_up { world.random.exponential(20 * MS) } else { timeout };
         let leaves_after = (gives_up && world.random.chance(500)).then(|| world.random.below(3));

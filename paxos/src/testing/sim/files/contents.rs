@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_transferred_in_chunks_unless_one_is_damaged() {
-        let (mut from, mut to) = (Files::default(), Files::default());
+        let mut from = Files::default();
+        let mut to = Files::default();
         from.save(&header(7), b"state", 1);
         for damage in [true, false] {
             let mut offset = 0;

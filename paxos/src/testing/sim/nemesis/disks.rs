@@ -25,7 +25,8 @@ pub(super) fn damage_log(cluster: &mut Cluster<'_>, victim: usize) {
 }
 
 fn slots_to_damage(cluster: &mut Cluster<'_>, victim: usize, group: usize) -> Vec<Slot> {
-    let (node, random) = (&cluster.nodes[victim], &mut cluster.world.random);
+    let node = &cluster.nodes[victim];
+    let random = &mut cluster.world.random;
     let known = node.status(group).map_or(Slot::MAX, |status| status.chosen);
     let state = node.durable(group);
     let held: Vec<Slot> = state.entries.range(..=known).map(|(slot, _)| *slot).collect();
@@ -77,7 +78,8 @@ pub(super) fn damage_databases(cluster: &mut Cluster<'_>, victim: usize) {
         if !cluster.world.goes_wrong(400) || !can_spare_state(cluster, victim, group) {
             continue;
         }
-        let (world, hardware) = (&mut cluster.world, &mut cluster.nodes[victim].hardware);
+        let world = &mut cluster.world;
+        let hardware = &mut cluster.nodes[victim].hardware;
         let database = &mut hardware.databases[group];
         let (fault, event, replacement) = if world.random.chance(600) {
             let copy = database.backup.as_ref().map(|backup| backup.backup());
@@ -107,7 +109,8 @@ pub(super) fn lose_disk(cluster: &mut Cluster<'_>, victim: usize) -> Result<bool
     let has_damage = (0..cluster.groups.len()).any(|group| cluster.has_damage(group));
     cluster.world.trace(|| format!("-- n{} loses its disk", victim + 1));
     cluster.crash(victim)?;
-    let (world, hardware) = (&mut cluster.world, &mut cluster.nodes[victim].hardware);
+    let world = &mut cluster.world;
+    let hardware = &mut cluster.nodes[victim].hardware;
     hardware.replace_disk();
     // A database that outlives its log can only be replaced by a snapshot. One whose restore was interrupted does
     // not say whose it is, so the node asks the operator to move it away.

@@ -216,7 +216,8 @@ impl Nemesis {
             let absent = cluster.any_node();
             self.strike(cluster, operator, Fault::Absence, absent)?;
         }
-        let (group, any_node) = (cluster.any_group(), cluster.any_node());
+        let group = cluster.any_group();
+        let any_node = cluster.any_node();
         let tests_lease = cluster.world.plan.config.lease.is_some() && cluster.world.random.chance(100);
         let fault = if tests_lease { Fault::LateAnswers } else { cluster.world.random.pick(STRIKES) };
         let leader = match fault {
@@ -236,7 +237,8 @@ impl Nemesis {
         fault: Fault,
         victim: usize,
     ) -> Check {
-        let (world, node) = (&mut cluster.world, &mut cluster.nodes[victim]);
+        let world = &mut cluster.world;
+        let node = &mut cluster.nodes[victim];
         if !world.has(fault) || (fault == Fault::Absence && node.leads_any()) {
             return Ok(());
         }
@@ -306,7 +308,8 @@ impl Nemesis {
     fn answer_late(&mut self, cluster: &mut Cluster<'_>, leader: usize) {
         let links = links_from(cluster, leader);
         let world = &mut cluster.world;
-        let (heartbeat, election) = (world.plan.heartbeat(), world.plan.election());
+        let heartbeat = world.plan.heartbeat();
+        let election = world.plan.election();
         let cut_at = world.now + world.random.between(heartbeat, heartbeat * 2);
         let late = cut_at + election * world.random.between(700, 950) / 1_000;
         for (_, other) in &links {
@@ -458,7 +461,8 @@ fn links_from(cluster: &Cluster<'_>, node: usize) -> Links {
 }
 
 fn links_to_cut(cluster: &mut Cluster<'_>, fault: Fault, victim: usize) -> Links {
-    let (count, other) = (cluster.nodes.len(), cluster.any_node());
+    let count = cluster.nodes.len();
+    let other = cluster.any_node();
     match fault {
         Fault::Cut => vec![(victim, other), (other, victim)],
         Fault::OneWayCut => vec![(victim, other)],

@@ -132,7 +132,8 @@ fn has_other_copy(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
     let confirmed = node.status(group).map_or(node.durable(group).hard.chosen, |status| status.chosen);
     let has_copy = |voter: &Member| {
         cluster.node(voter.node).is_some_and(|other| {
-            let (hardware, disk) = (&other.hardware, other.durable(group));
+            let hardware = &other.hardware;
+            let disk = other.durable(group);
             other.id() != node.id()
                 && !hardware.is_witness()
                 && voter.admits(hardware.storage)
@@ -148,7 +149,8 @@ fn has_other_copy(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
 
 /// Whether the node, once it is empty, still has the address of another member in its initial membership.
 fn can_find_group(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
-    let (id, group) = (cluster.nodes[victim].id(), &cluster.groups[group]);
+    let id = cluster.nodes[victim].id();
+    let group = &cluster.groups[group];
     let is_current = |seed: &Member| {
         let has_seed =
             |members: &Membership| members.member(seed.node).is_some_and(|it| it.address == seed.address);

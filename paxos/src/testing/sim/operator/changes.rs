@@ -14,7 +14,8 @@ use crate::{
 
 /// Requests one or two random changes in a random group, usually at its leader.
 pub(crate) fn request_any(cluster: &mut Cluster<'_>) {
-    let (group, node) = (cluster.any_group(), cluster.any_node());
+    let group = cluster.any_group();
+    let node = cluster.any_node();
     let node = cluster.leader(group).filter(|_| cluster.world.random.chance(800)).unwrap_or(node);
     for _ in 0..cluster.world.random.pick(&[1, 1, 1, 2]) {
         request_at(cluster, node, group);

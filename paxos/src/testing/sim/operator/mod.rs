@@ -98,7 +98,8 @@ impl Operator {
 
 /// Makes one of the administrative calls that must be harmless at any time.
 fn do_chore(cluster: &mut Cluster<'_>) {
-    let (node, group) = (cluster.any_node(), cluster.any_group());
+    let node = cluster.any_node();
+    let group = cluster.any_group();
     match cluster.world.random.below(4) {
         0 => _ = cluster.administer(node, group, Request::SaveSnapshot),
         1 => cluster.notify(node, group, Event::CompareDigests),

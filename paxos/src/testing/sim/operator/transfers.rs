@@ -18,7 +18,8 @@ type Outcome = Result<NodeId, TransferRejection>;
 /// Requests a transfer to a random node, or to any node other than the leader. The request goes to the leader
 /// or to `node`.
 pub(crate) fn request_any(cluster: &mut Cluster<'_>, node: usize) {
-    let (group, to) = (cluster.any_group(), cluster.any_node());
+    let group = cluster.any_group();
+    let to = cluster.any_node();
     let node = cluster.leader(group).filter(|_| cluster.world.random.chance(700)).unwrap_or(node);
     let to = cluster.world.random.chance(700).then(|| cluster.nodes[to].id());
     cluster.administer(node, group, Request::Transfer { to });

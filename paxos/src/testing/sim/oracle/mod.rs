@@ -231,7 +231,8 @@ impl Oracle {
             self.lower_floor(slot);
         }
         while let Some((ballot, entry)) = self.quorum_at(self.chosen().next()) {
-            let (at, entry) = (self.chosen().next(), entry.clone());
+            let at = self.chosen().next();
+            let entry = entry.clone();
             let next = Membership::from_entry(&entry);
             self.decided.push(entry);
             self.still_one(at)?;

@@ -63,7 +63,8 @@ pub(super) fn tamper(sim: &mut Simulation<'_>) -> Check {
 fn alter_an_entry(cluster: &mut Cluster<'_>, victim: usize, group: usize) -> Check {
     cluster.crash(victim)?;
     let node = &mut cluster.nodes[victim];
-    let (state, snapshot) = (node.durable(group), node.hardware.files[group].covered());
+    let state = node.durable(group);
+    let snapshot = node.hardware.files[group].covered();
     let commands = state.entries.iter().filter(|(slot, held)| {
         snapshot < **slot && **slot <= state.hard.chosen && held.entry.kind == EntryKind::Commands
     });
@@ -90,8 +91,9 @@ fn roll_back(sim: &mut Simulation<'_>, victim: usize, group: usize) -> Check {
     };
     let led_by = |cluster: &Cluster<'_>| cluster.nodes[leader].status(group).and_then(|status| status.leader);
     let ballot = led_by(cluster);
-    let (copy, files, incarnation) =
-        (hardware.disk.durable.clone(), hardware.files.clone(), hardware.disk.incarnation);
+    let copy = hardware.disk.durable.clone();
+    let files = hardware.files.clone();
+    let incarnation = hardware.disk.incarnation;
     for _ in 0..cluster.world.random.below(3) {
         cluster.crash(victim)?;
         cluster.start(victim)?;
@@ -103,7 +105,8 @@ fn roll_back(sim: &mut Simulation<'_>, victim: usize, group: usize) -> Check {
     let last = |state: &DiskState| state.entries.keys().next_back().copied();
     let forgets = last(node.durable(group)) > last(copy.group(group_id(group)));
     let spares_others = (0..cluster.groups.len()).filter(|other| *other != group).all(|other| {
-        let (now, then) = (node.durable(other), copy.group(group_id(other)));
+        let now = node.durable(other);
+        let then = copy.group(group_id(other));
         now.entries == then.entries && now.hard.promised == then.hard.promised
     });
     if !forgets || !spares_others || led_by(cluster) != ballot {

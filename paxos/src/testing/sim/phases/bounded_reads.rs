@@ -8,7 +8,8 @@ use crate::testing::sim::{faults::MS, history::Request, oracle::Check, simulatio
 /// Lets a follower of a healthy cluster fall behind by more than the bound, and reads there while it catches up.
 pub(super) fn read_during_catch_up(sim: &mut Simulation<'_>) -> Check {
     let cluster = &mut sim.cluster;
-    let (group, bound) = (cluster.any_group(), cluster.world.plan.election() / 2);
+    let group = cluster.any_group();
+    let bound = cluster.world.plan.election() / 2;
     let Some(leader) = cluster.leader(group) else { return Ok(()) };
     let Some(follower) = cluster.data_members(group).into_iter().find(|node| *node != leader) else {
         return Ok(());

@@ -47,7 +47,8 @@ fn scrub(cluster: &mut Cluster<'_>) -> Check {
     for node in 0..cluster.nodes.len() {
         for group in 0..cluster.groups.len() {
             let Some(status) = cluster.nodes[node].status(group) else { continue };
-            let (first, disk) = (status.trimmed.next(), cluster.nodes[node].durable(group));
+            let first = status.trimmed.next();
+            let disk = cluster.nodes[node].durable(group);
             let Some(last) = disk.damaged.last() else { continue };
             let mut scan = Scan::new(first, *last);
             while let Some(range) = scan.range() {
@@ -123,7 +124,8 @@ pub(super) fn probe(sim: &mut Simulation<'_>) -> Check {
 
 /// A command that is within the size limit, so that a healthy cluster has no reason to reject it.
 pub(super) fn admissible_command(cluster: &mut Cluster<'_>) -> Result<Bytes, Violation> {
-    let (unique, world) = (cluster.unique(), &mut cluster.world);
+    let unique = cluster.unique();
+    let world = &mut cluster.world;
     let limit = world.plan.config.max_command_bytes;
     let mut commands = (0..100).map(|_| world.workload.command(&mut world.random, unique));
     commands.find(|command| command.len() <= limit).ok_or_else(|| {
@@ -154,7 +156,8 @@ pub(super) fn probe_group(sim: &mut Simulation<'_>, group: usize) -> Check {
         tokens.extend(sim.cluster.request(node, group, Request::Read).map(|token| (token, node, false)));
     }
     sim.run_until(|cluster| tokens.iter().all(|(token, ..)| cluster.outcome(*token).is_some()))?;
-    let (cluster, config) = (&sim.cluster, &sim.cluster.world.plan.config);
+    let cluster = &sim.cluster;
+    let config = &sim.cluster.world.plan.config;
     let cancels = cluster.world.has(Fault::Oddities);
     let mut answered = [0, 0];
     for (token, node, is_write) in tokens {
@@ -168,7 +171,8 @@ pub(super) fn probe_group(sim: &mut Simulation<'_>, group: usize) -> Check {
             Some(Outcome::Unknown) if is_write && behind.contains(&node) => {}
             Some(Outcome::Rejected) if !config.forward => {}
             _ => {
-                let (what, operation) = (if is_write { "write" } else { "read" }, cluster.operation(token));
+                let what = if is_write { "write" } else { "read" };
+                let operation = cluster.operation(token);
                 return Err(Violation::new(
                     "L1",
                     format!("without faults, the {what} {operation:?} is not answered"),
@@ -189,7 +193,8 @@ fn probe_transfer(sim: &mut Simulation<'_>) -> Check {
     let group = sim.cluster.any_group();
     let voters: Vec<NodeId> = sim.cluster.membership(group).voters().collect();
     let world = &mut sim.cluster.world;
-    let (node, to) = (world.random.pick(&voters), world.random.pick(&voters));
+    let node = world.random.pick(&voters);
+    let to = world.random.pick(&voters);
     world.trace(|| format!("-- n{node} asks n{to} to lead"));
     let mut outcome = None;
     for _ in 0..3 {
@@ -254,7 +259,8 @@ pub(super) fn all_admitted(cluster: &Cluster<'_>) -> Check {
 
 /// No member may have a damaged chosen entry, or lack the snapshot that its log starts from.
 fn all_repaired(cluster: &Cluster<'_>, group: usize) -> Check {
-    let (id, members) = (group_id(group), cluster.members(group));
+    let id = group_id(group);
+    let members = cluster.members(group);
     // A sole member has nobody to repair it.
     for node in members.iter().filter(|_| members.len() > 1).map(|node| &cluster.nodes[*node]) {
         let Some(status) = node.status(group) else { continue };

@@ -18,7 +18,8 @@ const ELECTIONS_TO_RECOVER: u64 = 6;
 pub(super) fn serve_through_relay(sim: &mut Simulation<'_>) -> Check {
     let cluster = &mut sim.cluster;
     let group = cluster.any_group();
-    let (members, plan) = (cluster.members(group), &cluster.world.plan);
+    let members = cluster.members(group);
+    let plan = &cluster.world.plan;
     let applies = plan.relays && plan.config.forward && cluster.world.has(Fault::Cut);
     // The leader must keep a quorum of direct links.
     let Some(leader) =
@@ -30,7 +31,8 @@ pub(super) fn serve_through_relay(sim: &mut Simulation<'_>) -> Check {
     if member == leader {
         return Ok(());
     }
-    let (out, back) = ((leader, member), (member, leader));
+    let out = (leader, member);
+    let back = (member, leader);
     let directions = [&[out, back][..], &[out], &[back]];
     let cuts = cluster.world.random.pick(&directions);
     cluster.world.trace(|| format!("-- the link between n{} and n{} breaks", leader + 1, member + 1));
@@ -38,7 +40,8 @@ pub(super) fn serve_through_relay(sim: &mut Simulation<'_>) -> Check {
     sim.run_for_elections(ELECTIONS_TO_RECOVER)?;
     let began = sim.cluster.world.now;
     calm::probe_group(sim, group)?;
-    let (took, bound) = (sim.cluster.world.now - began, 2 * sim.cluster.world.plan.election() + 100 * MS);
+    let took = sim.cluster.world.now - began;
+    let bound = 2 * sim.cluster.world.plan.election() + 100 * MS;
     ensure!(took <= bound, "L3", "with one link cut, requests take {} ms", took / MS);
 
     sim.cluster.network.heal_all();

@@ -24,7 +24,8 @@ pub(super) fn diverge(sim: &mut Simulation<'_>) -> Check {
     if cluster.world.workload.machine().freeze_digest().is_none() {
         return Ok(());
     }
-    let (id, defects) = (cluster.nodes[victim].id(), cluster.nodes[victim].hardware.defects[group].clone());
+    let id = cluster.nodes[victim].id();
+    let defects = cluster.nodes[victim].hardware.defects[group].clone();
     cluster.world.trace(|| format!("-- the state of n{id}{} diverges", cluster.world.tag(group)));
     cluster.world.altered.insert(id);
     cluster.groups[group].has_had_altered_replica = true;

@@ -33,7 +33,8 @@ pub(super) fn after_message(sim: &mut Simulation<'_>) -> Check {
 
 /// Delivers a random message, and returns its sender. Rare kinds are as likely as heartbeats.
 pub(super) fn run_past_any_message(sim: &mut Simulation<'_>) -> Result<usize, Violation> {
-    let (end, mut seen) = (sim.cluster.world.now + 4 * sim.cluster.world.plan.election(), BTreeSet::new());
+    let end = sim.cluster.world.now + 4 * sim.cluster.world.plan.election();
+    let mut seen = BTreeSet::new();
     while let Some(Arrival { from, name, .. }) = sim.run_to_arrival(end)? {
         sim.deliver()?;
         if seen.insert((from, name)) && sim.cluster.world.random.chance(60) {
@@ -45,7 +46,8 @@ pub(super) fn run_past_any_message(sim: &mut Simulation<'_>) -> Result<usize, Vi
 
 /// A minority fails just as a follower returns that has missed enough for a snapshot.
 pub(super) fn during_catch_up(sim: &mut Simulation<'_>) -> Check {
-    let (group, absent) = (sim.cluster.any_group(), sim.cluster.any_node());
+    let group = sim.cluster.any_group();
+    let absent = sim.cluster.any_node();
     sim.cluster.network.isolate(absent);
     sim.run_for_elections(4)?;
     for _ in 0..60 {
@@ -60,12 +62,14 @@ pub(super) fn during_catch_up(sim: &mut Simulation<'_>) -> Check {
 
 /// The leader's disk hangs just before the voters change.
 pub(super) fn during_change(sim: &mut Simulation<'_>) -> Check {
-    let (group, cluster) = (sim.cluster.any_group(), &mut sim.cluster);
+    let group = sim.cluster.any_group();
+    let cluster = &mut sim.cluster;
     let is_enabled = cluster.world.has(Fault::SlowDisk) && cluster.world.has(Fault::Reconfiguration);
     let Some(leader) = cluster.leader(group).filter(|_| is_enabled) else { return Ok(()) };
     let Membership { version, members, .. } = cluster.membership(group).clone();
     let member = &members[cluster.world.random.index(members.len())];
-    let (node, learner) = (member.node, members.iter().find(|member| member.role == Role::Learner));
+    let node = member.node;
+    let learner = members.iter().find(|member| member.role == Role::Learner);
     let change = match (member.role, learner) {
         (Role::Learner, _) => Change::Promote { node },
         (Role::Voter, Some(by)) => Change::Replace { node, by: by.node, address: by.address.clone() },
@@ -162,7 +166,8 @@ pub(crate) fn serves(
     healthy: &[usize],
     is_required: impl Fn(&Cluster<'_>) -> bool,
 ) -> Result<bool, Violation> {
-    let (mut writes, mut reads) = (Vec::new(), Vec::new());
+    let mut writes = Vec::new();
+    let mut reads = Vec::new();
     for _ in 0..MAX_ELECTIONS / 2 {
         let cluster = &mut sim.cluster;
         if !is_required(cluster) {

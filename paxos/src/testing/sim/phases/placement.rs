@@ -162,7 +162,8 @@ fn starved_leader(sim: &mut Simulation<'_>, node: usize) -> Check {
 }
 
 fn noisy_network(sim: &mut Simulation<'_>, _: usize) -> Check {
-    let (before, cluster) = (leader(&sim.cluster), &mut sim.cluster);
+    let before = leader(&sim.cluster);
+    let cluster = &mut sim.cluster;
     let jitter = cluster.world.random.below(cluster.world.plan.election() / 20);
     for node in 0..cluster.nodes.len() {
         cluster.network.delay(node, Lag { fixed: 0, jitter, until: NEVER });
@@ -174,7 +175,9 @@ fn noisy_network(sim: &mut Simulation<'_>, _: usize) -> Check {
 
 /// Whichever node leads is slow. One handover is the only way to find that out.
 fn overloaded_leaders(sim: &mut Simulation<'_>, node: usize) -> Check {
-    let (lag, mut last, mut changes) = (distance(&sim.cluster), node, 0);
+    let lag = distance(&sim.cluster);
+    let mut last = node;
+    let mut changes = 0;
     sim.cluster.network.delay(node, lag);
     let rotates = happens(sim, SLOW_LEADER_TIMEOUTS, |cluster| {
         if let Some((next, _)) = leader(cluster).filter(|(next, _)| *next != last) {

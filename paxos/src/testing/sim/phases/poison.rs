@@ -66,7 +66,8 @@ pub(super) fn poison(sim: &mut Simulation<'_>, group: usize) -> Check {
     } else {
         ensure!(agree(sim, leader, group, skip, true)?, "poison", "{skip:?} is refused even with force");
     }
-    let (immune, cluster) = (has_applied(&sim.cluster), &mut sim.cluster);
+    let immune = has_applied(&sim.cluster);
+    let cluster = &mut sim.cluster;
     cluster.groups[group].history.skip(skip);
     cluster.world.coverage.record_machine(MachineEvent::CommandSkipped);
     let decision = SkipMessage::Decided { skips: BTreeSet::from([skip]), is_reply: true };
@@ -115,9 +116,11 @@ pub(super) fn fail_on_replay(sim: &mut Simulation<'_>) -> Check {
         return Ok(());
     }
     calm(sim)?;
-    let (group, cluster) = (sim.cluster.any_group(), &mut sim.cluster);
+    let group = sim.cluster.any_group();
+    let cluster = &mut sim.cluster;
     let Some(leader) = cluster.leader(group) else { return Ok(()) };
-    let (slot, command) = (cluster.groups[group].oracle.chosen().next(), admissible_command(cluster)?);
+    let slot = cluster.groups[group].oracle.chosen().next();
+    let command = admissible_command(cluster)?;
     let token = cluster.request(leader, group, Request::Write(command));
     sim.run_for(100 * MS)?;
     let cluster = &mut sim.cluster;

@@ -80,7 +80,8 @@ pub(super) fn remove_and_rejoin(sim: &mut Simulation<'_>, group: usize) -> Check
 
 /// A node deletes its replica and joins again, whatever its role.
 pub(super) fn forget_any(sim: &mut Simulation<'_>) -> Check {
-    let (victim, group) = (sim.cluster.any_node(), sim.cluster.any_group());
+    let victim = sim.cluster.any_node();
+    let group = sim.cluster.any_group();
     if sim.cluster.nodes[victim].instance(group).is_none() {
         return Ok(());
     }
@@ -98,7 +99,8 @@ fn change_without_minority(
     let cluster = &mut sim.cluster;
     let Some(leader) = cluster.leader(group) else { return Ok(Vec::new()) };
     let membership = cluster.membership(group);
-    let (version, spare) = (membership.version, membership.voters().count() - membership.quorum());
+    let version = membership.version;
+    let spare = membership.voters().count() - membership.quorum();
     let others = membership.voters().map(index_of).filter(|voter| ![victim, leader].contains(voter));
     let stale: Vec<usize> = others.take(spare).collect();
     stale.iter().for_each(|voter| cluster.network.isolate(*voter));

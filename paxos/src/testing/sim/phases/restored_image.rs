@@ -40,7 +40,8 @@ pub(super) fn restore(sim: &mut Simulation<'_>) -> Check {
     let unaware = leave_while_a_quorum_remains(cluster, &mut present, victim);
     cluster.crash(victim)?;
     let hardware = &cluster.nodes[victim].hardware;
-    let (log, files) = (hardware.disk.durable.clone(), hardware.files.clone());
+    let log = hardware.disk.durable.clone();
+    let files = hardware.files.clone();
     let databases: Vec<_> = hardware.databases.iter().map(|database| database.current.backup()).collect();
     cluster.start(victim)?;
     // Evidence names only the last slot, so the victim must outgrow the unchosen entries in its image too.

@@ -43,7 +43,8 @@ pub(super) fn bootstrap_again(sim: &mut Simulation<'_>) -> Check {
     let others = cluster.membership(group).members.iter().filter(|member| index_of(member.node) != victim);
     let changes =
         others.map(|member| Change::AddLearner { node: member.node, address: member.address.clone() });
-    let (changes, expected) = (changes.collect(), second.replica.chosen_membership().membership.version);
+    let changes = changes.collect();
+    let expected = second.replica.chosen_membership().membership.version;
     second.step(cluster, Input::ChangeMembership { token: Token(0), expected, changes, force: false })?;
     let own = second.replica.status(second.now);
 
@@ -94,7 +95,8 @@ pub(super) fn start_majority_empty(sim: &mut Simulation<'_>) -> Check {
     }
     cluster.world.trace(|| "-- a majority starts without its disks".into());
     (0..initial).try_for_each(|node| cluster.crash(node))?;
-    let (first, count) = (cluster.world.random.index(initial), initial / 2 + 1);
+    let first = cluster.world.random.index(initial);
+    let count = initial / 2 + 1;
     let empty: Vec<usize> = (first..first + count).map(|node| node % initial).collect();
     let mut volumes = Vec::new();
     for &node in &empty {
@@ -152,9 +154,12 @@ struct Second {
 
 impl Second {
     fn bootstrap(cluster: &mut Cluster<'_>, victim: usize, group: usize) -> Self {
-        let (hardware, seed) = (&cluster.nodes[victim].hardware, cluster.world.random.bits());
+        let hardware = &cluster.nodes[victim].hardware;
+        let seed = cluster.world.random.bits();
         let identity = Identity { storage: StorageId(seed), ..hardware.identity() };
-        let (group, incarnation, config) = (group_id(group), Incarnation(1), Config::default());
+        let group = group_id(group);
+        let incarnation = Incarnation(1);
+        let config = Config::default();
         let membership = Membership::new([Member::voter(identity.node, hardware.address.clone())]);
         let start = Start {
             group,
@@ -168,7 +173,8 @@ impl Second {
             damaged: vec![],
             snapshot: None,
         };
-        let (screen, now) = (Screen::new(identity.node, false, config.election_timeout), Time::default());
+        let screen = Screen::new(identity.node, false, config.election_timeout);
+        let now = Time::default();
         let mut replica = Replica::new(config, start, now);
         replica.propose_identity(GroupIdentity::new(seed, identity.storage, incarnation));
         let mut second = Self { identity, group, replica, screen, now };
@@ -184,7 +190,8 @@ impl Second {
         let received = cluster.diverted.as_mut().map(|(_, frames)| core::mem::take(frames));
         for frames in received.into_iter().flatten().flat_map(Frames::verify) {
             for frame in frames.iter().filter(|frame| frame.prefix().group == self.group) {
-                let (from, storage) = (frame.prefix().from, frame.prefix().storage);
+                let from = frame.prefix().from;
+                let storage = frame.prefix().storage;
                 if let Ok(message) = frame.message()
                     && let Verdict::Deliver | Verdict::Answer =
                         self.screen.check(&self.replica, self.now, (from, storage), &message)

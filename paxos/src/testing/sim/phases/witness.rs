@@ -22,9 +22,11 @@ pub(super) fn fail_in_turn(sim: &mut Simulation<'_>) -> Check {
     sim.run_for_elections(8)?;
     write(sim, 12)?;
     calm::align(sim)?;
-    let (data, cluster) = (sim.cluster.data_members(GROUP), &mut sim.cluster);
+    let data = sim.cluster.data_members(GROUP);
+    let cluster = &mut sim.cluster;
     let tolerated = (cluster.world.plan.nodes - 1) / 2;
-    let (first, witness) = (data[..tolerated].to_vec(), data.len());
+    let first = data[..tolerated].to_vec();
+    let witness = data.len();
     let second = data[data.len() - tolerated..].to_vec();
     cluster.world.trace(|| format!("-- {first:?} fail, and then {second:?} (counted from 0)"));
     first.iter().try_for_each(|node| cluster.crash(*node))?;
@@ -73,10 +75,14 @@ fn write(sim: &mut Simulation<'_>, count: u64) -> Check {
 
 /// The witness's log is bounded, and within that bound it has what the `absent` node lacks.
 fn check_retention(sim: &Simulation<'_>, witness: usize, absent: usize) -> Check {
-    let (cluster, config) = (&sim.cluster, &sim.cluster.world.plan.config);
+    let cluster = &sim.cluster;
+    let config = &sim.cluster.world.plan.config;
     let Some(status) = cluster.nodes[witness].status(GROUP) else { return Ok(()) };
-    let (needed, oracle) = (cluster.nodes[absent].durable(GROUP).hard.chosen, &cluster.groups[GROUP].oracle);
-    let (mut intervals, mut entries, mut bytes) = (0, 0, 0);
+    let needed = cluster.nodes[absent].durable(GROUP).hard.chosen;
+    let oracle = &cluster.groups[GROUP].oracle;
+    let mut intervals = 0;
+    let mut entries = 0;
+    let mut bytes = 0;
     for entry in
         (status.snapshot.0 + 1..=status.applied.0).filter_map(|slot| oracle.decided(crate::Slot(slot)))
     {

@@ -42,8 +42,8 @@ pub(super) fn has_succeeded(sim: &Simulation<'_>) -> Check {
         return Ok(());
     };
     let workload = sim.cluster.world.workload;
-    let (command, reply) =
-        (workload.show(PayloadKind::Command, command), workload.show(PayloadKind::Reply, reply));
+    let command = workload.show(PayloadKind::Command, command);
+    let reply = workload.show(PayloadKind::Reply, reply);
     let detail = format!(
         "every command has failed, so the run has tested nothing; if the service needs migrations, return them from \
          `Workload::setup`\n    the first command: {command}\n    its reply:         {reply}"

@@ -197,7 +197,9 @@ impl Rig {
         self.oracle.conformance.advance(nanos(self.now));
         let check = self.oracle.restarted(acceptor, &disk, upto);
         self.require_unless_altered(node, check);
-        let (now, config, mut membership) = (self.now, self.config.clone(), self.membership.clone());
+        let now = self.now;
+        let config = self.config.clone();
+        let mut membership = self.membership.clone();
         if self.host(node).joins {
             membership = Membership::default();
         }
@@ -389,7 +391,8 @@ impl Rig {
                 host.disk.submit(GROUP, id, ops, sync, host.writes);
             }
             Output::Load { from, upto, max_bytes } => {
-                let (now, host) = (self.now, self.host(node));
+                let now = self.now;
+                let host = self.host(node);
                 let view = host.disk.view.group(GROUP);
                 let slots = view.damaged_run(from, upto);
                 let entries = view.read(from, upto, max_bytes);

@@ -28,7 +28,8 @@ pub(super) fn thaw(mut state: Bytes) -> Vec<Bytes> {
 
 impl Rig {
     pub(super) fn execute_snapshot(&mut self, node: u64, output: Output) {
-        let (now, host) = (self.now, self.host(node));
+        let now = self.now;
+        let host = self.host(node);
         match output {
             Output::TakeSnapshot(header) if host.is_witness => {
                 host.snapshots.saving = Some((header, Vec::new()));

@@ -169,7 +169,8 @@ fn relocate(node: usize) -> Change {
 }
 
 fn request(cluster: &mut Cluster<'_>, changes: Vec<Change>, force: bool) -> u64 {
-    let (leader, version) = (cluster.leader(0).unwrap_or(N1), cluster.membership(0).version);
+    let leader = cluster.leader(0).unwrap_or(N1);
+    let version = cluster.membership(0).version;
     changes::request(cluster, leader, 0, version, changes, force);
     version
 }

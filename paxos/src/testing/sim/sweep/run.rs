@@ -119,7 +119,8 @@ impl Run<'_> {
     }
 
     fn branches(&mut self) -> Result<Vec<Branch>, Violation> {
-        let (end, mut branches) = (self.horizon(), Vec::new());
+        let end = self.horizon();
+        let mut branches = Vec::new();
         while let Some(arrival) = self.sim.run_to_arrival(end)? {
             let mut situation = situation(&self.sim.cluster, self.operator.as_ref(), arrival);
             self.held.as_ref().map(|held| held.arrival).hash(&mut situation);
@@ -136,7 +137,8 @@ impl Run<'_> {
 
     /// Kills `victim` after its next message has arrived. A partition or a held message lasts until the horizon.
     fn kill(&mut self, victim: usize) -> Check {
-        let (end, partition) = (self.horizon(), self.sim.cluster.network.partition);
+        let end = self.horizon();
+        let partition = self.sim.cluster.network.partition;
         while (self.sim.cluster.nodes[victim].is_running()
             || partition != Partition::default()
             || self.held.is_some())

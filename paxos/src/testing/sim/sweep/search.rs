@@ -58,7 +58,9 @@ impl<W: Workload> Search<'_, W> {
     pub(crate) fn sweep(&self, case: Case) -> Outcome {
         // Similar cases get different samples.
         let salt = self.seed ^ u64::from(crc32c::crc32c(case.to_string().as_bytes()));
-        let (mut outcome, mut random, mut tried) = (Outcome::default(), Random::new(salt), BTreeSet::new());
+        let mut outcome = Outcome::default();
+        let mut random = Random::new(salt);
+        let mut tried = BTreeSet::new();
         let mut level = vec![Schedule::new(case)];
         for faults in 0..=MAX_FAULTS {
             // A run without a death reveals the messages at which the next fault can occur.
@@ -97,7 +99,8 @@ impl<W: Workload> Search<'_, W> {
         &self,
         schedules: &'s [Schedule],
     ) -> impl Iterator<Item = (&'s Schedule, Result<Vec<Branch>, Violation>)> {
-        let (next, has_failed) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let next = AtomicUsize::new(0);
+        let has_failed = AtomicBool::new(false);
         let results: Vec<_> = schedules.iter().map(|_| Mutex::new(None)).collect();
         let work = || {
             while !has_failed.load(Relaxed) {

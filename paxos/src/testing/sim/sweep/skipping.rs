@@ -68,7 +68,8 @@ impl Skipping {
         let Some((node, instance)) = first.filter(|_| !cluster.nodes.iter().any(has_decided)) else {
             return Ok(());
         };
-        let (id, coordinator) = (cluster.nodes[node].id(), (node, instance.incarnation()));
+        let id = cluster.nodes[node].id();
+        let coordinator = (node, instance.incarnation());
         let Some(mut attempt) = self.attempt.take().filter(|it| it.coordinator == coordinator) else {
             let chosen = instance.membership().clone();
             let agreement =

@@ -113,7 +113,8 @@ impl<S: Storage, F: Fn(&Path, Owner) -> Result<S, StorageError>> Batches<F> {
 
     /// The states that may be left when `done` steps have returned, oldest first.
     fn allowed(&self, done: usize) -> Vec<Model> {
-        let (mut model, mut allowed) = (Model::default(), Vec::new());
+        let mut model = Model::default();
+        let mut allowed = Vec::new();
         for (index, (_, step)) in self.steps.iter().enumerate().take(done + 1) {
             if let Step::Synced(ops) | Step::Unsynced(ops) = step {
                 model.apply(ops);

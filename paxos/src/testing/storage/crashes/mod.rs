@@ -130,8 +130,10 @@ pub fn power_failures_lose_nothing<S: Storage>(
 
 /// Has the 30th sync of each thread fail. The writer itself checks that the store is poisoned.
 fn a_failed_sync_is_fatal(arguments: &[&str]) -> Outcome {
-    let (store, other) = (new_directory()?, new_directory()?);
-    let (mut strace, log) = (Command::new("strace"), other.path().join("trace"));
+    let store = new_directory()?;
+    let other = new_directory()?;
+    let mut strace = Command::new("strace");
+    let log = other.path().join("trace");
     strace.args([
         "-f",
         "-e",

@@ -72,7 +72,8 @@ pub fn run_script<S: Script>(arguments: &[&str], script: impl Fn() -> S) -> Resu
     }
     let directory = new_directory()?;
     let root = directory.path().canonicalize().map_err(setup_failed)?;
-    let (store, log) = (root.join("store"), root.join("trace"));
+    let store = root.join("store");
+    let log = root.join("trace");
     fs::create_dir(&store).map_err(setup_failed)?;
     let mut strace = Command::new("strace");
     strace
@@ -137,7 +138,9 @@ fn replay(script: &dyn Script, store: &Path, events: &[Event], notes: &[&str]) -
         events.iter().filter(|event| is_end(event)).count() == steps.len() && notes.len() == steps.len(),
         "the writer's trace is incomplete; try a newer version of strace"
     );
-    let (mut disk, mut random, left) = (Disk::new(store), Random::new(0), store.with_file_name("left"));
+    let mut disk = Disk::new(store);
+    let mut random = Random::new(0);
+    let left = store.with_file_name("left");
     for (step, (name, events)) in steps.into_iter().zip(events.split_inclusive(is_end)).enumerate() {
         let mut syncs: Vec<_> =
             (0..events.len()).filter(|at| matches!(events[*at], Event::Sync(_))).collect();

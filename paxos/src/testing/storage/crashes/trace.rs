@@ -253,7 +253,8 @@ struct Arguments<'a>(&'a str);
 impl Arguments<'_> {
     /// Splits the arguments into the quoted strings and the remaining text.
     fn parts(&self) -> (Vec<Vec<u8>>, String) {
-        let (mut strings, mut plain) = (Vec::new(), String::new());
+        let mut strings = Vec::new();
+        let mut plain = String::new();
         let mut rest = self.0;
         while let Some((before, quoted)) = rest.split_once('"') {
             plain.push_str(before);

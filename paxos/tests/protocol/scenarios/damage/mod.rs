@@ -59,7 +59,8 @@ fn restart_damaged(rig: &mut Rig, node: u64, slots: &[u64]) {
 
 /// An arbitrary membership change.
 fn prefer(node: u64) -> Change {
-    let (node, priority) = (NodeId(node), 5);
+    let node = NodeId(node);
+    let priority = 5;
     Change::SetPriority { node, priority }
 }
 
@@ -89,7 +90,8 @@ fn a_damaged_node_serves_entries_up_to_the_damage_and_leaves_the_rest_to_other_p
     restart_damaged(&mut rig, 2, &[3]);
     rig.take(|_| true);
     let learn = |from| {
-        let (from, upto) = (Slot(from), Slot(5));
+        let from = Slot(from);
+        let upto = Slot(5);
         let message = Message::Learn { from, upto };
         Input::Message { from: NodeId(3), storage: StorageId(3), message }
     };

@@ -72,7 +72,8 @@ fn only_n2_is_quarantined_and_nothing_is_lost(rig: &Rig) {
 
 /// n1 returns to a group that has forked.
 fn n1_keeps_its_history_and_n2_is_blamed(mut rig: Rig) {
-    let (log, new_history) = (rig.disk(1).entries.clone(), rig.applied(3).len());
+    let log = rig.disk(1).entries.clone();
+    let new_history = rig.applied(3).len();
     rig.restart(1);
     rig.pass(2_000);
     assert_eq!(quarantined(&rig, 3), [1]);

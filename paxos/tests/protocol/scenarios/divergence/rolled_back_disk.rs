@@ -61,7 +61,8 @@ fn makes_no_promise_that_counts_when_the_voters_change() {
     rig.heal();
     rig.pass(300);
     rig.join(4);
-    let (node, address) = (NodeId(4), String::from("n4"));
+    let node = NodeId(4);
+    let address = String::from("n4");
     rig.change(1, &[Change::AddLearner { node, address }], false);
     rig.pass(500);
     let copy = rig.copy_disk(3);

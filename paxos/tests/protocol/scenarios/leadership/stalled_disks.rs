@@ -64,7 +64,8 @@ fn a_stalled_leader_stays_and_serves_reads_if_the_others_cannot_elect_one() {
             Some((1, 1)),
             "{disks:?}"
         );
-        let (read, command) = (rig.read(1), rig.propose(1, b"later"));
+        let read = rig.read(1);
+        let command = rig.propose(1, b"later");
         rig.settle();
         assert!(matches!(rig.ending(read), Some(Ending::Read(_))), "{disks:?}");
         disks.iter().for_each(|node| rig.release_disk(*node));

@@ -107,7 +107,8 @@ fn an_ineligible_successor_is_rejected_with_the_reason() {
         (3, TransferRejection::NotAlive { node: NodeId(3) }),
         (9, TransferRejection::NotVoter { node: NodeId(9) }),
     ] {
-        let (own, others) = (rig.transfer(1, Some(to)), rig.transfer(2, Some(to)));
+        let own = rig.transfer(1, Some(to));
+        let others = rig.transfer(2, Some(to));
         rig.settle();
         assert_eq!(transferred(&rig, own), Some(Err(reason)));
         assert_eq!(transferred(&rig, others), Some(Err(reason)));
@@ -132,7 +133,9 @@ fn a_transfer_without_a_leader_is_rejected() {
 #[test]
 fn a_conflicting_concurrent_transfer_is_rejected() {
     let mut rig = led_by_1(3);
-    let (first, same, other) = (rig.transfer(1, Some(2)), rig.transfer(1, Some(2)), rig.transfer(1, Some(3)));
+    let first = rig.transfer(1, Some(2));
+    let same = rig.transfer(1, Some(2));
+    let other = rig.transfer(1, Some(3));
     rig.settle();
     assert_eq!(transferred(&rig, first), Some(Ok(2)));
     assert_eq!(transferred(&rig, same), Some(Ok(2)));
@@ -183,7 +186,8 @@ fn a_takeover_from_a_deposed_leader_is_ignored() {
 fn reads_continue_during_a_transfer() {
     let mut rig = led_by_1(3);
     rig.transfer(1, Some(2));
-    let (own, others) = (rig.read(1), rig.read(3));
+    let own = rig.read(1);
+    let others = rig.read(3);
     rig.settle_where(|packet| !is_take_over(packet));
     assert!(rig.ending(own).is_some() && rig.ending(others).is_some());
 }

@@ -284,7 +284,8 @@ fn removed_voters_choose_their_removal_again_if_the_only_node_that_knew_falls_si
     rig.settle_where(|packet| {
         packet.from != 1 || matches!(packet.message, Message::Drain { .. } | Message::Accept { .. })
     });
-    let (at, membership) = (rig.chosen(), rig.membership().clone());
+    let at = rig.chosen();
+    let membership = rig.membership().clone();
     rig.isolate(1);
     rig.take(|_| true);
     for to in 2..=5 {

@@ -103,7 +103,8 @@ fn a_former_sole_voter_that_joins_again_does_not_lead_under_its_old_membership()
 
 #[test]
 fn a_node_with_a_large_id_joins_and_leads() {
-    let (mut rig, node) = (Rig::new(3), NodeId(1 << 40));
+    let mut rig = Rig::new(3);
+    let node = NodeId(1 << 40);
     rig.elect(1);
     rig.join(node.0);
     for change in [Change::AddLearner { node, address: format!("n{node}") }, Change::Promote { node }] {

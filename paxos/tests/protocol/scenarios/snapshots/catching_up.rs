@@ -284,7 +284,8 @@ fn a_lagging_node_catches_up_under_full_load_despite_frequent_snapshots() {
             }
         }
     }
-    let (chosen, laggard) = (rig.status(1).chosen, rig.status(3).chosen);
+    let chosen = rig.status(1).chosen;
+    let laggard = rig.status(3).chosen;
     assert!(chosen.since(laggard) < 100, "{laggard} of {chosen}: {:?}", rig.status(3));
 }
 

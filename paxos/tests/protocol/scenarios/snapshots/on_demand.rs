@@ -118,7 +118,8 @@ fn a_snapshot_is_kept_for_a_silent_peer_in_proportion_to_the_length_of_its_trans
 
 #[test]
 fn nothing_is_applied_to_a_database_before_the_first_write_of_its_log_is_durable() {
-    let (mut replica, now) = (replica(start(FETCHER, Slot::ZERO)), Time::default());
+    let mut replica = replica(start(FETCHER, Slot::ZERO));
+    let now = Time::default();
     replica.apply_after_first_write();
     let entries = vec![Accepted { ballot: Ballot { round: 1, node: NodeId(1) }, entry: Entry::NOOP }];
     let message = Message::Learned { from: Slot(1), entries, chosen: Slot(1) };

@@ -35,7 +35,8 @@ pub(super) fn out_of_range() -> CommandError {
 }
 
 fn getbit(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, offset) = (operands.required()?, offset(ctx, operands.required()?)?);
+    let key = operands.required()?;
+    let offset = offset(ctx, operands.required()?)?;
     let value = ctx.string(key)?.unwrap_or_default();
     reply_integer(reply, is_set(value, offset))
 }
@@ -46,7 +47,8 @@ fn setbit(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let bit = keyword(operands.required()?, [("0", false), ("1", true)]);
     let bit = bit.ok_or_else(|| invalid("bit is not an integer or out of range"))?;
     let value = ctx.string(key)?.unwrap_or_default();
-    let (byte, was) = (value.byte(offset / 8), is_set(value, offset));
+    let byte = value.byte(offset / 8);
+    let was = is_set(value, offset);
     // An unchanged value keeps its revision.
     if byte.is_none() || was != bit {
         let byte = byte.unwrap_or_default();
@@ -78,7 +80,8 @@ impl Unit {
         let len = (bytes * 8 / unit_bits) as i64;
         let from_start =
             |position: i64| if position < 0 { position.saturating_add(len).max(0) } else { position };
-        let (first, end) = (from_start(first).min(len), from_start(last).min(len - 1) + 1);
+        let first = from_start(first).min(len);
+        let end = from_start(last).min(len - 1) + 1;
         first as usize * unit_bits..end.max(first) as usize * unit_bits
     }
 }
@@ -88,7 +91,8 @@ fn bitcount(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let bits = match operands.clone().count() {
         0 => 0..value.len() * 8,
         2 | 3 => {
-            let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
+            let first = integer(operands.required()?)?;
+            let last = integer(operands.required()?)?;
             let unit = Unit::parse(operands.next())?;
             // Redis checks this before it clamps the range.
             if first < 0 && last < 0 && first > last { 0..0 } else { unit.bits(value.len(), first, last) }
@@ -127,7 +131,8 @@ fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
 }
 
 fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (name, destination) = (operands.required()?, operands.required()?);
+    let name = operands.required()?;
+    let destination = operands.required()?;
     let known = [("AND", Bitwise::And), ("OR", Bitwise::Or), ("XOR", Bitwise::Xor), ("NOT", Bitwise::Not)];
     let newer = [
         ("DIFF", Bitwise::Diff),

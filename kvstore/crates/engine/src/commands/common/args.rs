@@ -73,7 +73,8 @@ pub(crate) fn subcommand(
     known: &[(&'static str, isize)],
     operands: &Operands<'_>,
 ) -> Outcome<&'static str> {
-    let (name, count) = (operands.clone().required()?, operands.clone().count());
+    let name = operands.clone().required()?;
+    let count = operands.clone().count();
     let Some((found, arity)) = known.iter().find(|(known, _)| is(name, known)) else {
         let name = String::from_utf8_lossy(name.get(..128).unwrap_or(name));
         return Err(invalid(format!("unknown subcommand '{name}'. Try {} HELP.", command.to_uppercase())));

@@ -76,7 +76,8 @@ pub(crate) fn check_reply_lengths(ctx: &Context<'_>, lengths: impl Iterator<Item
 
 /// Counts the strings of a reply, given their lengths. Fails if they exceed the size limit.
 fn check_limit(ctx: &Context<'_>, lengths: impl Iterator<Item = usize>) -> Outcome<usize> {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for len in lengths {
         count += 1;
         bytes += len + FRAME_BYTES;

@@ -71,10 +71,14 @@ fn restore(
     mut operands: Operands<'_>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    let (key, ttl, payload) = (operands.required()?, operands.required()?, operands.required()?);
-    let (mut replaces, mut is_absolute) = (false, false);
+    let key = operands.required()?;
+    let ttl = operands.required()?;
+    let payload = operands.required()?;
+    let mut replaces = false;
+    let mut is_absolute = false;
     // `IDLETIME` and `FREQ` are mutually exclusive.
-    let (mut idle, mut frequency) = (None, None);
+    let mut idle = None;
+    let mut frequency = None;
     while let Some(option) = operands.next() {
         if is(option, "REPLACE") {
             replaces = true;
@@ -228,7 +232,8 @@ mod tests {
         // A list whose element claims to decompress to 17 MiB.
         let list = b"\x01\x01\xc3\x02\x80\x01\x10\0\0\0a".to_vec();
         // An empty stream with a group whose name of 1 MiB is repeated for each of 200 consumers.
-        let (name, consumers) = (vec![b'g'; 1 << 20], b"\x01c\0\0\0\0\0\0\0\0\0".repeat(200));
+        let name = vec![b'g'; 1 << 20];
+        let consumers = b"\x01c\0\0\0\0\0\0\0\0\0".repeat(200);
         let stream = [&b"\x0f\0\0\0\0\x01\x80\0\x10\0\0"[..], &name, b"\0\0\0\x40\xc8", &consumers].concat();
         // Cluster version 4 has a higher limit.
         assert!(decode_payload(&payload(&stream)).is_ok());

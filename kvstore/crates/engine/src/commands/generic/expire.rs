@@ -47,7 +47,8 @@ fn expire_in(
     mut operands: Operands<'_>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    let (key, amount) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let amount = operands.required()?;
     let conditions = parse_conditions(operands)?;
     let amount = integer(amount)?;
     let unix_millis = unit.unix_millis(ctx, amount)?.ok_or_else(|| invalid_expire_time(command))?;

@@ -60,8 +60,10 @@ fn store_as_new(ctx: &mut Context<'_>, record: &Record, key: &[u8]) {
 }
 
 fn copy(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (from, to) = (operands.required()?, operands.required()?);
-    let (mut replaces, mut target) = (false, ctx.database());
+    let from = operands.required()?;
+    let to = operands.required()?;
+    let mut replaces = false;
+    let mut target = ctx.database();
     while let Some(option) = operands.next() {
         if is(option, "REPLACE") {
             replaces = true;
@@ -97,7 +99,8 @@ fn copy(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 
 /// Renames a key. Returns false if the destination exists and may not be replaced.
 fn rename_key(ctx: &mut Context<'_>, mut operands: Operands<'_>, replaces: bool) -> Outcome<bool> {
-    let (from, to) = (operands.required()?, operands.required()?);
+    let from = operands.required()?;
+    let to = operands.required()?;
     let is_free = ctx.get(to).is_none();
     if ctx.get(from).is_none() {
         return Err(CommandError::NoSuchKey);

@@ -61,7 +61,10 @@ pub(crate) fn scan_page<'a>(
     end: u16,
     options: &ScanOptions<'_>,
 ) -> Outcome<(Cursor, Vec<&'a [u8]>)> {
-    let (first_slot, mut seen, mut bytes, mut found) = (next.slot, 0, 0, Vec::new());
+    let first_slot = next.slot;
+    let mut seen = 0;
+    let mut bytes = 0;
+    let mut found = Vec::new();
     'page: while next.slot < end && seen < options.count && bytes < MAX_PAGE_BYTES {
         for record in ctx.keyspace().walk(next.slot, next.position) {
             // Records with the same position must be on the same page.
@@ -161,10 +164,13 @@ fn randomkey(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
 /// A key that is selected by `seed`.
 pub(crate) fn random_key<'a>(ctx: &'a Context<'_>, seed: u64) -> Option<&'a [u8]> {
     ctx.charge(cost::KEY_SEEK, 1);
-    let (first, choice) = (mix(seed), mix(!seed) as usize);
-    let (slot, position) = ((first % u64::from(HASH_SLOTS)) as u16, first >> (64 - POSITION_BITS));
+    let first = mix(seed);
+    let choice = mix(!seed) as usize;
+    let slot = (first % u64::from(HASH_SLOTS)) as u16;
+    let position = first >> (64 - POSITION_BITS);
     let keyspace = ctx.keyspace();
-    let (mut slots_visited, mut keys_visited) = (0, 0);
+    let mut slots_visited = 0;
+    let mut keys_visited = 0;
     let slots = (slot + 1..HASH_SLOTS).chain(0..=slot).inspect(|_| slots_visited += 1);
     let after = slots.flat_map(|slot| keyspace.walk(slot, 0));
     let keys = keyspace.walk(slot, position).chain(after).take(MAX_KEYS_TRIED.min(keyspace.len() as usize));

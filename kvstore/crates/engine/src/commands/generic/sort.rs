@@ -34,7 +34,8 @@ impl<'a> Pattern<'a> {
             return Ok(Self::Member);
         }
         let Some(star) = text.iter().position(|byte| *byte == b'*') else { return Ok(Self::Nothing) };
-        let (prefix, suffix) = (&text[..star], &text[star + 1..]);
+        let prefix = &text[..star];
+        let suffix = &text[star + 1..];
         let shards = ctx.store().shards;
         let group = tagged_slot(prefix).map(|slot| shards.group_of_slot(slot));
         if shards.groups() > 1 && group != Some(shards.group_of(key)) {

@@ -33,7 +33,9 @@ fn geoadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn geodist(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, one, other) = (operands.required()?, operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let one = operands.required()?;
+    let other = operands.required()?;
     let name = operands.next();
     if operands.next().is_some() {
         return Err(CommandError::Syntax);

@@ -202,8 +202,8 @@ impl<'a> Search<'a> {
     }
 
     fn read_box(&mut self, operands: &mut Operands<'_>) -> Outcome {
-        let (width, height) =
-            (parse_length(operands.required()?, "width")?, parse_length(operands.required()?, "height")?);
+        let width = parse_length(operands.required()?, "width")?;
+        let height = parse_length(operands.required()?, "height")?;
         if width < 0.0 || height < 0.0 {
             return Err(invalid("height or width cannot be negative"));
         }
@@ -247,7 +247,8 @@ impl<'a> Search<'a> {
         'area: for scores in area.scores() {
             let ranks = zset.below(scores.start, false)..zset.below(scores.end, false);
             let locate = |score| {
-                let (point, polygon) = (Point::of(score), self.polygon.as_ref());
+                let point = Point::of(score);
+                let polygon = self.polygon.as_ref();
                 ctx.try_charge(
                     cost::GEO_CANDIDATE,
                     1 + polygon.map_or(0, |it| it.0.len() / EDGES_PER_CANDIDATE),
@@ -361,7 +362,8 @@ fn georadiusbymember(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &
 }
 
 fn geosearchstore(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (destination, key) = (operands.required()?, operands.required()?);
+    let destination = operands.required()?;
+    let key = operands.required()?;
     search_and_store(ctx, key, Some(destination), operands, reply, Form::Options { stores: true })
 }
 

@@ -81,7 +81,9 @@ fn update(ctx: &mut Context<'_>, key: &[u8], name: &[u8], value: &[u8], event: &
 }
 
 fn hsetnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, field, value) = (operands.required()?, operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let field = operands.required()?;
+    let value = operands.required()?;
     let is_free = ctx.hash(key)?.get(field).is_none();
     if is_free {
         update(ctx, key, field, value, "hset")?;
@@ -90,7 +92,8 @@ fn hsetnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn hincrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, field) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let field = operands.required()?;
     let amount = integer(operands.required()?)?;
     let present = ctx.hash(key)?.get(field).map_or(Some(0), |field| number::integer(field.value));
     let present = present.ok_or_else(|| invalid("hash value is not an integer"))?;
@@ -101,7 +104,8 @@ fn hincrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
 }
 
 fn hincrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, field) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let field = operands.required()?;
     let amount = LongDouble::parse(operands.required()?);
     let amount = amount.ok_or(CommandError::NotAFloat)?;
     // Adding zero fails only if `amount` is not finite.
@@ -200,9 +204,11 @@ fn hscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         return write_page(ctx, reply, 0, [].into_iter());
     };
     let scan = scan.with(ctx, operands, "HSCAN")?;
-    let (fields, mut page) = (Hash::of(record.tables(ctx.pins()), ctx.clock()), scan.page(ctx));
+    let fields = Hash::of(record.tables(ctx.pins()), ctx.clock());
+    let mut page = scan.page(ctx);
     let found = fields.walk(scan.position(), |at, field| page.choose(at, field.name, field.value.len()));
-    let (found, values) = (found.collect::<Vec<_>>(), !scan.without_values);
+    let found = found.collect::<Vec<_>>();
+    let values = !scan.without_values;
     let strings = found.iter().flat_map(|field| [Some(field.name), values.then_some(field.value)]);
     write_page(ctx, reply, page.finish()?, strings.flatten())
 }

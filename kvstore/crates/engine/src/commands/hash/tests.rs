@@ -102,7 +102,9 @@ fn a_scan_of_a_set_that_changes_returns_every_member_that_stays() {
     for member in 0..1_000 {
         replica.ask(&format!("SADD s stays{member}"));
     }
-    let (mut cursor, mut seen, mut round) = ("0".to_owned(), BTreeSet::new(), 0);
+    let mut cursor = "0".to_owned();
+    let mut seen = BTreeSet::new();
+    let mut round = 0;
     loop {
         let page = replica.ask(&format!("SSCAN s {cursor} COUNT 50"));
         let words: Vec<_> = page.split(' ').collect();

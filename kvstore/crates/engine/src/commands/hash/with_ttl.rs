@@ -53,7 +53,8 @@ struct Request<'a> {
 
 impl<'a> Request<'a> {
     fn parse(ctx: &Context<'_>, syntax: &Syntax, mut operands: Operands<'a>) -> Outcome<Self> {
-        let (mut found, (ttl_keyword, keyword_ttl)) = (Self::default(), syntax.ttl_keyword);
+        let mut found = Self::default();
+        let (ttl_keyword, keyword_ttl) = syntax.ttl_keyword;
         while let Some(option) = operands.next() {
             let unit = TimeUnit::parse(option);
             if is(option, "FIELDS") {
@@ -164,7 +165,8 @@ fn get_and_change(
 fn hsetex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
     let Request { fields, ttl, must_exist, key_must_exist } = Request::parse(ctx, &SET, operands)?;
-    let (pairs, ttl) = (fields.as_chunks::<2>().0, ttl.unwrap_or(FieldTtl::Clear));
+    let pairs = fields.as_chunks::<2>().0;
+    let ttl = ttl.unwrap_or(FieldTtl::Clear);
     let stored = ctx.hash(key)?;
     ctx.try_charge(cost::MEMBER_WRITE, pairs.len())?;
     if key_must_exist.is_some_and(|wanted| ctx.get(key).is_some() != wanted)

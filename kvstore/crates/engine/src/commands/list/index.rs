@@ -46,20 +46,24 @@ fn llen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
 }
 
 fn lindex(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (list, position) = (ctx.list(operands.required()?)?, operands.required()?);
+    let list = ctx.list(operands.required()?)?;
+    let position = operands.required()?;
     let resolved = if list.is_empty() { None } else { resolved(integer(position)?, list.len()) };
     reply_optional(reply, resolved.and_then(|resolved| list.at(resolved)))
 }
 
 fn lrange(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
+    let first = integer(operands.required()?)?;
+    let last = integer(operands.required()?)?;
     let list = ctx.list(key)?;
     write_elements(ctx, reply, list, resolved_range(first, last, list.len()), End::Left)
 }
 
 fn lset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, position, element) = (operands.required()?, operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let position = operands.required()?;
+    let element = operands.required()?;
     let length = ctx.list(key)?.len();
     if length == 0 {
         return Err(CommandError::NoSuchKey);
@@ -71,8 +75,10 @@ fn lset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 fn linsert(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, side) = (operands.required()?, operands.required()?);
-    let (pivot, element) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let side = operands.required()?;
+    let pivot = operands.required()?;
+    let element = operands.required()?;
     let offset = keyword(side, [("BEFORE", 0), ("AFTER", 1)]).ok_or(CommandError::Syntax)?;
     let list = ctx.list(key)?;
     let found = list.scan(0..list.len(), |element| element == pivot).position(|is_equal| is_equal);
@@ -96,7 +102,8 @@ fn find(
     (skipped, wanted, max): (usize, usize, usize),
     mut report: impl FnMut(usize),
 ) {
-    let (positions, mut walked) = (from.positions(list.len(), max), 0);
+    let positions = from.positions(list.len(), max);
+    let mut walked = 0;
     let is_equal = |candidate: &[u8]| {
         walked += 1;
         (candidate == element).then_some(walked - 1)
@@ -112,8 +119,11 @@ fn find(
 }
 
 fn lpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, element) = (operands.required()?, operands.required()?);
-    let (mut rank, mut count, mut max) = (1, None, 0);
+    let key = operands.required()?;
+    let element = operands.required()?;
+    let mut rank = 1;
+    let mut count = None;
+    let mut max = 0;
     while let Some(option) = operands.next() {
         let argument = operands.next().ok_or(CommandError::Syntax)?;
         if is(option, "RANK") {
@@ -149,7 +159,8 @@ fn lpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
 
 fn lrem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (count, element) = (negatable(operands.required()?)?, operands.required()?);
+    let count = negatable(operands.required()?)?;
+    let element = operands.required()?;
     let from = if count < 0 { End::Right } else { End::Left };
     let wanted = or_unlimited(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX));
     let mut runs: Vec<Range<usize>> = Vec::new();
@@ -170,7 +181,8 @@ fn lrem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 
 fn ltrim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
+    let first = integer(operands.required()?)?;
+    let last = integer(operands.required()?)?;
     let length = ctx.list(key)?.len();
     if length > 0 {
         let kept = resolved_range(first, last, length);

@@ -108,7 +108,8 @@ fn rpushx(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -
 }
 
 fn pop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut, end: End) -> Outcome {
-    let (key, count) = (operands.required()?, operands.next());
+    let key = operands.required()?;
+    let count = operands.next();
     if operands.next().is_some() {
         let name = if end == End::Left { "lpop" } else { "rpop" };
         return Err(CommandError::WrongArity(name.into()));

@@ -117,7 +117,8 @@ fn expected(model: &mut [VecDeque<String>], step: Step) -> (Operation, Vec<Strin
         }
         Step::Trim(key, first, last) => {
             let list = &mut model[key];
-            let (from, to) = (wrapped(first, list.len()), wrapped(last, list.len()));
+            let from = wrapped(first, list.len());
+            let to = wrapped(last, list.len());
             let mut at = -1;
             list.retain(|_| {
                 at += 1;

@@ -112,7 +112,9 @@ fn reply_rank(
     command: &str,
     convert: fn(usize, usize) -> usize,
 ) -> Outcome {
-    let (key, member, option) = (operands.required()?, operands.required()?, operands.next());
+    let key = operands.required()?;
+    let member = operands.required()?;
+    let option = operands.next();
     if operands.next().is_some() {
         return Err(CommandError::WrongArity(command.into()));
     }
@@ -140,7 +142,8 @@ fn zscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         return write_page(ctx, reply, 0, [].into_iter());
     };
     let scan = scan.with(ctx, operands, "ZSCAN")?;
-    let (zset, mut page) = (SortedSet::of(record.tables(ctx.pins())), scan.page(ctx));
+    let zset = SortedSet::of(record.tables(ctx.pins()));
+    let mut page = scan.page(ctx);
     let found = zset.walk(scan.position(), |at, member| page.choose(at, member, SCORE_BYTES));
     let convert = |(member, score)| (member, number::decimal(score));
     let found: Vec<_> = found.map(convert).collect();
@@ -152,7 +155,9 @@ fn zscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
 }
 
 fn zrandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, wanted, option) = (operands.required()?, operands.next(), operands.next());
+    let key = operands.required()?;
+    let wanted = operands.next();
+    let option = operands.next();
     let Some(wanted) = wanted else {
         let zset = ctx.zset(key)?;
         return reply_optional(reply, zset.at(ctx.random_below(zset.len())).map(|(member, _)| member));

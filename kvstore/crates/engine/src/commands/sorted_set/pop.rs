@@ -47,7 +47,8 @@ fn zpopmax(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) 
 }
 
 fn pop(ctx: &mut Context<'_>, mut operands: Operands<'_>, end: End, reply: &mut BytesMut) -> Outcome {
-    let (key, wanted) = (operands.required()?, operands.next());
+    let key = operands.required()?;
+    let wanted = operands.next();
     if operands.next().is_some() {
         return Err(CommandError::Syntax);
     }

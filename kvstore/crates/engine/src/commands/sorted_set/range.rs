@@ -141,8 +141,11 @@ impl<'a> Query<'a> {
         mut is_reversed: Option<bool>,
         is_stored: bool,
     ) -> Outcome<Self> {
-        let (mut first, mut last) = (operands.required()?, operands.required()?);
-        let (mut offset, mut limit, mut with_scores) = (0, -1, false);
+        let mut first = operands.required()?;
+        let mut last = operands.required()?;
+        let mut offset = 0;
+        let mut limit = -1;
+        let mut with_scores = false;
         while let Some(option) = operands.next() {
             if is(option, "WITHSCORES") && !is_stored {
                 with_scores = true;
@@ -160,7 +163,8 @@ impl<'a> Query<'a> {
                 return Err(CommandError::Syntax);
             }
         }
-        let (by, is_reversed) = (by.unwrap_or(By::Rank), is_reversed.unwrap_or_default());
+        let by = by.unwrap_or(By::Rank);
+        let is_reversed = is_reversed.unwrap_or_default();
         if limit != -1 && by == By::Rank {
             return Err(invalid(
                 "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -174,8 +178,8 @@ impl<'a> Query<'a> {
         }
         let bounds = Bounds::parse(by, first, last)?;
         // A negative offset selects nothing, and a negative count selects everything.
-        let (skip, max_count) =
-            (usize::try_from(offset).unwrap_or(usize::MAX), usize::try_from(limit).unwrap_or(usize::MAX));
+        let skip = usize::try_from(offset).unwrap_or(usize::MAX);
+        let max_count = usize::try_from(limit).unwrap_or(usize::MAX);
         // A range of ranks ignores the offset.
         let skip = if by == By::Rank { 0 } else { skip };
         Ok(Self { bounds, is_reversed, skip, max_count, with_scores })
@@ -258,7 +262,8 @@ fn zrevrangebylex(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn zrangestore(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (destination, key) = (operands.required()?, operands.required()?);
+    let destination = operands.required()?;
+    let key = operands.required()?;
     let query = Query::parse(operands, None, None, true)?;
     let zset = ctx.zset(key)?;
     let ranks = query.ranks(zset, ctx.behavior());

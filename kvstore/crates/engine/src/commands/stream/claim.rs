@@ -93,10 +93,13 @@ impl Claim {
 }
 
 fn xclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, group_name, name) = (operands.required()?, operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let group_name = operands.required()?;
+    let name = operands.required()?;
     let (stream, mut group) = find_group(ctx, key, group_name, "")?;
     let idle = min_idle(operands.required()?, "XCLAIM")?;
-    let (now, behavior) = (ctx.time()?, ctx.behavior());
+    let now = ctx.time()?;
+    let behavior = ctx.behavior();
     let ids: Vec<_> = operands.clone().map_while(|id| Id::parse(id, 0)).collect();
     let claim = Claim::parse(operands.skip(ids.len()), idle, now)?;
     ctx.try_charge(cost::STREAM_CLAIM, ids.len())?;
@@ -146,10 +149,13 @@ const DEFAULT_COUNT: usize = 100;
 const ATTEMPTS_FACTOR: usize = 10;
 
 fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, group_name, name) = (operands.required()?, operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let group_name = operands.required()?;
+    let name = operands.required()?;
     let min_idle = min_idle(operands.required()?, "XAUTOCLAIM")?;
     let first = first_id(operands.required()?)?;
-    let (mut max, mut just_ids) = (DEFAULT_COUNT, false);
+    let mut max = DEFAULT_COUNT;
+    let mut just_ids = false;
     while let Some(option) = operands.next() {
         if is(option, "JUSTID") {
             just_ids = true;
@@ -163,8 +169,10 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
         }
     }
     let (stream, group) = find_group(ctx, key, group_name, "")?;
-    let (now, behavior) = (ctx.time()?, ctx.behavior());
-    let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
+    let now = ctx.time()?;
+    let behavior = ctx.behavior();
+    let mut claimed = Vec::new();
+    let mut deleted = Vec::new();
     let mut pending = stream.pending(group.owner, first, Id::MAX);
     let mut left = max.saturating_mul(ATTEMPTS_FACTOR);
     while left > 0
@@ -173,7 +181,8 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
     {
         left -= 1;
         ctx.try_charge(cost::STREAM_PENDING_READ, 1)?;
-        let (id, delivery) = (item.id(), item.delivery());
+        let id = item.id();
+        let delivery = item.delivery();
         match stream.entry_bytes(id) {
             None => deleted.push(id),
             Some(bytes) if delivery.is_idle_for(min_idle, now) => {
@@ -234,7 +243,8 @@ fn xnack(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     ];
     let mut recount =
         keyword(operands.required()?, modes).ok_or_else(|| invalid("mode must be SILENT, FAIL, or FATAL"))?;
-    let (mut ids, mut is_forced) = (Vec::new(), false);
+    let mut ids = Vec::new();
+    let mut is_forced = false;
     while let Some(option) = operands.next() {
         if is(option, "FORCE") {
             is_forced = true;

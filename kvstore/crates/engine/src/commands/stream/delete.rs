@@ -20,7 +20,8 @@ const STILL_NEEDED: i64 = 2;
 
 /// Parses `[KEEPREF | DELREF | ACKED] IDS count id...`, in either order. The IDs are not validated.
 fn parse(mut operands: Operands<'_>) -> Outcome<(References, Vec<&[u8]>)> {
-    let (mut references, mut ids) = (None, None);
+    let mut references = None;
+    let mut ids = None;
     while let Some(option) = operands.next() {
         if let Some(given) = References::parse(option).filter(|_| references.is_none()) {
             references = Some(given);
@@ -79,7 +80,8 @@ fn for_each_id(
 
 fn xdelex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (stream, request) = (ctx.stream(key)?, parse(operands)?);
+    let stream = ctx.stream(key)?;
+    let request = parse(operands)?;
     if stream.is_none() {
         return reply_not_found(reply, request.1.len());
     }
@@ -87,8 +89,10 @@ fn xdelex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn xackdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, name) = (operands.required()?, operands.required()?);
-    let (stream, request) = (ctx.stream(key)?, parse(operands)?);
+    let key = operands.required()?;
+    let name = operands.required()?;
+    let stream = ctx.stream(key)?;
+    let request = parse(operands)?;
     let Some(group) = stream.and_then(|stream| stream.group(name)) else {
         return reply_not_found(reply, request.1.len());
     };

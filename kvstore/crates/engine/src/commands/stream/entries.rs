@@ -114,7 +114,8 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     /// Parses the options and, for `XADD`, the ID that follows them.
     fn parse(ctx: &Context<'_>, operands: &mut Operands<'a>, adds: bool) -> Outcome<(Self, Option<NewId>)> {
-        let (mut found, mut id) = (Self::default(), None);
+        let mut found = Self::default();
+        let mut id = None;
         while let Some(option) = operands.next() {
             let has_argument = operands.clone().next().is_some();
             if has_argument && (is(option, "MAXLEN") || is(option, "MINID")) {
@@ -347,9 +348,12 @@ fn xrevrange(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) ->
 }
 
 fn range(ctx: &Context<'_>, mut operands: Operands<'_>, is_reversed: bool, reply: &mut BytesMut) -> Outcome {
-    let (key, one, other) = (operands.required()?, operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let one = operands.required()?;
+    let other = operands.required()?;
     let (first, last) = if is_reversed { (other, one) } else { (one, other) };
-    let (first, last) = (first_id(first)?, last_id(last)?);
+    let first = first_id(first)?;
+    let last = last_id(last)?;
     let mut max = usize::MAX;
     while let Some(option) = operands.next() {
         let count = operands.next().filter(|_| is(option, "COUNT")).ok_or(CommandError::Syntax)?;
@@ -362,10 +366,12 @@ fn range(ctx: &Context<'_>, mut operands: Operands<'_>, is_reversed: bool, reply
     if max == 0 {
         return reply_null_array(reply);
     }
-    let (from, upto) = (stream.before(first), stream.up_to(last));
+    let from = stream.before(first);
+    let upto = stream.up_to(last);
     let count = upto.saturating_sub(from).min(max);
     let from = if is_reversed { upto - count } else { from };
-    let (entries, positions) = (stream.entries(), from..from + count);
+    let entries = stream.entries();
+    let positions = from..from + count;
     charge_entries(ctx, entries.sizes(positions.clone()))?;
     write::array(reply, count);
     if is_reversed {
@@ -423,8 +429,10 @@ fn check_continuity(ctx: &Context<'_>, key: &[u8], stream: Stream<'_>, position:
 }
 
 fn xsetid(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, last) = (operands.required()?, exact_id(operands.required()?, 0)?);
-    let (mut added, mut deleted) = (None, Id::MIN);
+    let key = operands.required()?;
+    let last = exact_id(operands.required()?, 0)?;
+    let mut added = None;
+    let mut deleted = Id::MIN;
     let fail = |message| Err(invalid(message));
     while let Some(option) = operands.next() {
         let argument = operands.next().ok_or(CommandError::Syntax)?;
@@ -442,7 +450,8 @@ fn xsetid(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     }
 
     let stream = ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?;
-    let (mut metadata, entries) = (stream.metadata(), stream.entries().len() as u64);
+    let mut metadata = stream.metadata();
+    let entries = stream.entries().len() as u64;
     if last < metadata.deleted {
         return fail("The ID specified in XSETID is smaller than current max_deleted_entry_id");
     }

@@ -63,7 +63,8 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     };
     let argument = operands.next().unwrap_or_default();
     let options = operands.clone().count();
-    let (mut makes_stream, mut read) = (false, None);
+    let mut makes_stream = false;
+    let mut read = None;
     while let Some(option) = operands.next() {
         if name == "create" && is(option, "MKSTREAM") {
             makes_stream = true;
@@ -87,7 +88,8 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         ));
     }
     let stream = stream.unwrap_or_default();
-    let (last, found) = (stream.metadata().last, stream.group(group));
+    let last = stream.metadata().last;
+    let found = stream.group(group);
     if name == "create" {
         // Each option may occur only once.
         if options > 3 {
@@ -143,7 +145,8 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn xack(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, name) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let name = operands.required()?;
     let Some((stream, group)) = ctx.stream(key)?.and_then(|stream| Some((stream, stream.group(name)?)))
     else {
         return reply_integer(reply, 0);
@@ -157,7 +160,8 @@ fn xack(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 fn xpending(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, name) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let name = operands.required()?;
     let rest: Vec<_> = operands.collect();
     if rest.is_empty() {
         let (stream, group) = find_group(ctx, key, name, "")?;
@@ -170,7 +174,8 @@ fn xpending(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     };
     let [first, last, max, consumer @ ..] = range else { return Err(CommandError::Syntax) };
     let max = usize::try_from(integer(max)?).unwrap_or_default();
-    let (first, last) = (first_id(first)?, last_id(last)?);
+    let first = first_id(first)?;
+    let last = last_id(last)?;
     let (stream, group) = find_group(ctx, key, name, "")?;
     let owner = match consumer.first() {
         None => Some(group.owner),
@@ -261,7 +266,8 @@ fn prepare_claim(ctx: &mut Context<'_>, key: &[u8], request: &ReadRequest<'_>, n
         ctx.update_stream(key, |writer| writer.build_time_index(name, &group))?;
     }
     let (stream, group) = find_group(ctx, key, name, IN_XREADGROUP)?;
-    let (mut deleted, mut left) = (Vec::new(), request.max.min(ctx.limits().entries_delivered));
+    let mut deleted = Vec::new();
+    let mut left = request.max.min(ctx.limits().entries_delivered);
     for id in idle(stream, &group, request, now) {
         ctx.try_charge(cost::STREAM_WRITE, 1)?;
         if stream.contains(id) {
@@ -296,9 +302,11 @@ struct StreamRead<'a> {
 fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let request = ReadRequest::parse(ctx, operands, true)?;
     let (group, consumer) = request.group.unwrap_or_default();
-    let (now, behavior) = (ctx.time()?, ctx.behavior());
+    let now = ctx.time()?;
+    let behavior = ctx.behavior();
     let max_delivered = ctx.limits().entries_delivered;
-    let (mut reads, mut left) = (Vec::new(), max_delivered);
+    let mut reads = Vec::new();
+    let mut left = max_delivered;
     let mut named = BTreeSet::new();
     for (key, id) in &request.streams {
         if request.min_idle.is_some() && *id == b">" {
@@ -335,7 +343,8 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
         reads.push(StreamRead { key, after, max });
     }
     ctx.try_charge(cost::STREAM_PENDING_WRITE, max_delivered - left)?;
-    let (mut served, mut lists) = (0, BytesMut::new());
+    let mut served = 0;
+    let mut lists = BytesMut::new();
     for read in reads {
         let (is_new, is_served) = ctx.update_stream(read.key, |writer| {
             deliver_entries(writer, &request, read, now, behavior, &mut lists)

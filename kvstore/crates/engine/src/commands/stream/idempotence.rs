@@ -77,7 +77,8 @@ fn content_hash(mut fields: Operands<'_>) -> [u8; 16] {
 fn xcfgset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
     let old = Producers::of(ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?).settings().unwrap_or_default();
-    let (mut seconds, mut messages) = (None, None);
+    let mut seconds = None;
+    let mut messages = None;
     while let Some(option) = operands.next() {
         let known = [
             ("IDMP-DURATION", &mut seconds, 86_400, "seconds"),
@@ -104,8 +105,11 @@ fn xcfgset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
 }
 
 fn xidmprecord(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, producer, name) = (operands.required()?, operands.required()?, operands.required()?);
-    let (id, now) = (exact_id(operands.required()?, 0)?, ctx.time()?);
+    let key = operands.required()?;
+    let producer = operands.required()?;
+    let name = operands.required()?;
+    let id = exact_id(operands.required()?, 0)?;
+    let now = ctx.time()?;
     if producer.is_empty() || name.is_empty() {
         let what = if producer.is_empty() { "producer" } else { "idempotent" };
         return Err(invalid(format!("{what} ID must be non-empty")));
@@ -114,8 +118,8 @@ fn xidmprecord(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
     if id == Id::MIN || (!stream.contains(id) && !is_replicated(ctx)) {
         return Err(invalid("No such message in stream"));
     }
-    let (message, producers) =
-        (Idempotence { producer, name: Some(name) }.message(ctx, operands)?, Producers::of(stream));
+    let message = Idempotence { producer, name: Some(name) }.message(ctx, operands)?;
+    let producers = Producers::of(stream);
     let behavior = ctx.behavior();
     match producers.entry_of(&message).filter(|known| *known >= producers.horizon(now) && !is_replicated(ctx))
     {

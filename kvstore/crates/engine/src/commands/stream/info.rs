@@ -74,7 +74,8 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         _ => {
             let name = operands.required()?;
             let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
-            let (now, consumers) = (ctx.now(), stream.consumers(&group));
+            let now = ctx.now();
+            let consumers = stream.consumers(&group);
             ctx.try_charge(cost::STREAM_INFO_ITEM, consumers.len())?;
             write::array(reply, consumers.len());
             for (name, consumer) in consumers {
@@ -122,7 +123,8 @@ fn describe_stream(
     max: Option<usize>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    let (metadata, entries) = (stream.metadata(), stream.entries());
+    let metadata = stream.metadata();
+    let entries = stream.entries();
     let nodes = entries.len().div_ceil(NODE_ENTRIES) as u64;
     let of_producers = producer_fields(ctx, Producers::of(stream))?;
     write::map(reply, of_producers.len() + if max.is_some() { 9 } else { 10 });
@@ -162,7 +164,8 @@ fn describe_stream(
 /// Empty unless the stream has idempotent producers, because older clients reject fields that they do not know.
 fn producer_fields(ctx: &Context<'_>, producers: Producers<'_>) -> Outcome<Vec<(&'static str, u64)>> {
     let Some(settings) = producers.settings() else { return Ok(Vec::new()) };
-    let (mut names, mut messages) = (BTreeSet::new(), 0);
+    let mut names = BTreeSet::new();
+    let mut messages = 0;
     for (message, _) in producers.since(producers.horizon(ctx.now())) {
         ctx.try_charge(cost::STREAM_PENDING_READ, 1)?;
         names.insert(message.producer);

@@ -87,7 +87,8 @@ fn write_id_and_fields(reply: &mut BytesMut, entry: Entry<'_>) {
 
 /// Charges for replying with entries of these sizes. Fails if they exceed the size limit or the budget.
 pub(super) fn charge_entries(ctx: &Context<'_>, sizes: impl Iterator<Item = usize>) -> Outcome {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for size in sizes {
         count += 1;
         bytes += size;

@@ -164,7 +164,8 @@ fn a_command_that_would_take_too_long_changes_nothing() {
         run(&mut store, &format!("XADD s * f {}", "v".repeat(30 << 20)));
     }
     run(&mut store, "XGROUP CREATE s g 0");
-    let (digest, revision) = (store.digest(), store.revision());
+    let digest = store.digest();
+    let revision = store.revision();
     for line in ["XRANGE s - +", "XREAD STREAMS s 0", "XREADGROUP GROUP g a STREAMS s >"] {
         assert!(run(&mut store, line).contains("the most of one reply"), "{line}");
     }
@@ -244,7 +245,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (id, consumer) = (0..700_u64, 0..4_u64);
+    let id = 0..700_u64;
+    let consumer = 0..4_u64;
     prop_oneof![
         4 => (1..200_u64).prop_map(Step::Add),
         2 => id.clone().prop_map(Step::Delete),

@@ -95,7 +95,8 @@ fn strlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
 }
 
 fn set(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, new) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let new = operands.required()?;
     let SetOptions { precondition, returns_old, ttl } = SetOptions::parse(ctx, operands)?;
     let expires_at = match ttl {
         TtlOption::Clear => None,
@@ -120,7 +121,8 @@ fn set(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) 
 }
 
 fn setnx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, value) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let value = operands.required()?;
     let free = ctx.get(key).is_none();
     if free {
         ctx.set(key, value);
@@ -160,7 +162,8 @@ fn msetnx(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -
 }
 
 fn append(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, suffix) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let suffix = operands.required()?;
     let present = ctx.string(key)?.unwrap_or_default();
     let end = present.len() + suffix.len();
     if end > ctx.max_string_bytes() {
@@ -181,12 +184,14 @@ fn decr(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 fn incrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, amount) = (operands.required()?, integer(operands.required()?)?);
+    let key = operands.required()?;
+    let amount = integer(operands.required()?)?;
     add(ctx, key, amount, reply)
 }
 
 fn decrby(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, amount) = (operands.required()?, integer(operands.required()?)?);
+    let key = operands.required()?;
+    let amount = integer(operands.required()?)?;
     let amount = amount.checked_neg().ok_or_else(|| invalid("decrement would overflow"))?;
     add(ctx, key, amount, reply)
 }
@@ -200,7 +205,9 @@ fn add(ctx: &mut Context<'_>, key: &[u8], amount: i64, reply: &mut BytesMut) -> 
 }
 
 fn cas(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, old, new) = (operands.required()?, operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let old = operands.required()?;
+    let new = operands.required()?;
     let equal = ctx.string(key)? == Some(StringRef::Flat(old));
     if equal {
         ctx.set_keeping_expiry(key, new);
@@ -217,7 +224,8 @@ fn getdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn getset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, value) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let value = operands.required()?;
     write_stored(reply, ctx.string(key)?)?;
     ctx.set(key, value);
     ctx.notify(Classes::STRING, "set", key);
@@ -225,7 +233,8 @@ fn getset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn incrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, amount) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let amount = operands.required()?;
     let number = |text: &[u8]| LongDouble::parse(text).ok_or(CommandError::NotAFloat);
     let present = number(ctx.string(key)?.map_or(b"0", |text| text.as_flat().unwrap_or_default()))?;
     let sum = present.plus(number(amount)?);
@@ -236,7 +245,8 @@ fn incrbyfloat(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
 }
 
 fn setrange(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, offset) = (operands.required()?, integer(operands.required()?)?);
+    let key = operands.required()?;
+    let offset = integer(operands.required()?)?;
     let part = operands.required()?;
     let offset = usize::try_from(offset).map_err(|_| invalid("offset is out of range"))?;
     let present = ctx.string(key)?.unwrap_or_default();
@@ -257,7 +267,8 @@ fn setrange(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Bytes
 
 fn getrange(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (first, last) = (integer(operands.required()?)?, integer(operands.required()?)?);
+    let first = integer(operands.required()?)?;
+    let last = integer(operands.required()?)?;
     let value = ctx.string(key)?.unwrap_or_default();
     write_range(reply, value, substring(value.len(), first, last))
 }
@@ -269,7 +280,9 @@ fn set_expiring(
     mut operands: Operands<'_>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    let (key, amount, value) = (operands.required()?, operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let amount = operands.required()?;
+    let value = operands.required()?;
     let expires_at = unit.expires_at(ctx, amount, command)?;
     ctx.set_with_expiry(key, value, Some(expires_at));
     ctx.notify(Classes::STRING, "set", key);
@@ -287,7 +300,8 @@ fn psetex(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -
 
 fn getex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let (mut ttl, mut persist) = (TtlOption::Clear, false);
+    let mut ttl = TtlOption::Clear;
+    let mut persist = false;
     while let Some(option) = operands.next() {
         if is(option, "PERSIST") && ttl == TtlOption::Clear {
             persist = true;

@@ -47,7 +47,8 @@ fn delex_key_flags(args: &mut dyn Iterator<Item = &[u8]>) -> KeyFlags {
 }
 
 fn delifeq(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, expected) = (operands.required()?, operands.required()?);
+    let key = operands.required()?;
+    let expected = operands.required()?;
     let holds = Comparison::Equal.holds(ctx, ctx.string(key)?, expected)?;
     reply_integer(reply, holds && ctx.delete(key))
 }

@@ -138,7 +138,8 @@ impl<'a> Options<'a> {
 }
 
 fn increx(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (key, options) = (operands.required()?, Options::parse(operands)?);
+    let key = operands.required()?;
+    let options = Options::parse(operands)?;
     match options.increment.unwrap_or(Increment::Integer(1)) {
         Increment::Integer(amount) => increment(ctx, key, amount, &options, reply),
         Increment::Float(amount) => increment(ctx, key, amount, &options, reply),
@@ -152,7 +153,8 @@ fn increment<N: Number>(
     options: &Options<'_>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    let ([lower, upper], zero) = (options.bounds::<N>()?, N::default());
+    let [lower, upper] = options.bounds::<N>()?;
+    let zero = N::default();
     let new_expiry = match options.ttl {
         Some(TtlOption::Set(unit, amount)) => Some(unit.expires_at(ctx, amount, "increx")?),
         _ if options.keeps_existing_ttl => return Err(invalid("ENX flag requires an expiration")),

@@ -44,12 +44,14 @@ impl Options {
 }
 
 fn lcs(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let (one, other) = (operands.required()?, operands.required()?);
+    let one = operands.required()?;
+    let other = operands.required()?;
     let string = |key: &[u8]| {
         let string = ctx.string(key).map_err(|_| invalid("The specified keys must contain string values"))?;
         Ok::<_, CommandError>(string.unwrap_or_default())
     };
-    let (one, other) = (string(one)?, string(other)?);
+    let one = string(one)?;
+    let other = string(other)?;
     let options = Options::parse(operands)?;
     let max = ctx.limits().lcs_comparisons;
     if one.len().saturating_mul(other.len()) > max {

@@ -52,7 +52,8 @@ impl<'a> Run<'a> {
         let is_out_of_memory = is_out_of_memory || ctx.allowance.was_full;
         let gate = if ctx.is_read_only() { &READ_GATE } else { &WRITE_GATE };
         let work = |ctx: &mut Context<'_>| {
-            let (limits, reply_bytes) = (ctx.limits().script, ctx.limits().reply_bytes);
+            let limits = ctx.limits().script;
+            let reply_bytes = ctx.limits().reply_bytes;
             let affordable = ctx.budget() * cost::SCRIPT_STEPS.items_per_unit(ctx.version());
             let limits = Limits { steps: limits.steps.min(affordable), ..limits };
             let invocation = Invocation { keys, arguments, seed: ctx.store().revision(), limits };

@@ -38,7 +38,8 @@ fn tiered(blobs: &MemoryBlobs, capacity: u64, version: ClusterVersion) -> Replic
 
 /// The reply to a command, and the peak of its allocations.
 fn measured(replica: &mut Replica, line: &str) -> (Bytes, u64) {
-    let (args, mut reply): (Vec<_>, _) = (line.split(' ').map(str::as_bytes).collect(), Bytes::new());
+    let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+    let mut reply = Bytes::new();
     let peak = measure(|| reply = replica.call(&args)).bytes_max;
     (reply, peak)
 }
@@ -72,7 +73,8 @@ impl Pair {
 
     /// Checks that the replicas agree. Returns the size of the reply and the tiered replica's peak memory.
     fn run(&mut self, line: &str) -> (u64, u64) {
-        let (expected, (reply, peak)) = (measured(&mut self.plain, line).0, measured(&mut self.tiered, line));
+        let expected = measured(&mut self.plain, line).0;
+        let (reply, peak) = measured(&mut self.tiered, line);
         assert!(reply == expected && !reply.starts_with(b"-"), "{line:.60}");
         assert_eq!(self.tiered.machine.store().totals(), self.plain.machine.store().totals(), "{line:.60}");
         (reply.len() as u64, peak)
@@ -292,7 +294,8 @@ fn a_reply_that_is_too_large_is_rejected_without_holding_its_values() {
     ] {
         let mut replica = tiered(&MemoryBlobs::new(), 0, ClusterVersion::V3);
         for at in 0..65 {
-            let (number, value) = (at.to_string(), format!("{at}{value}"));
+            let number = at.to_string();
+            let value = format!("{at}{value}");
             let args = add.split(' ').map(|arg| match arg {
                 "?" => number.as_bytes(),
                 "#" => value.as_bytes(),

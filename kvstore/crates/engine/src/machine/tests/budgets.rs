@@ -58,7 +58,8 @@ fn a_script_pays_for_the_large_members_that_it_copies() {
 
 #[test]
 fn a_sorted_set_that_exceeds_the_budget_is_rejected_before_it_is_built() {
-    let (mut store, member) = (new_store(), megabytes(1));
+    let mut store = new_store();
+    let member = megabytes(1);
     let ctx = context(&mut store);
     let members = std::iter::repeat_n((member.as_bytes(), 1.0), 20_000);
     let taken = allocation_counter::measure(|| assert!(build_zset(&ctx, 20_000, members).is_err()));
@@ -97,7 +98,8 @@ fn cluster_version_2_does_not_charge_for_the_bytes_of_members() {
 
 #[test]
 fn a_stream_entry_that_exceeds_the_value_size_survives_a_snapshot() {
-    let (mut replica, value) = (Replica::new(), megabytes(9));
+    let mut replica = Replica::new();
+    let value = megabytes(9);
     let field: [&[u8]; 2] = [b"f", value.as_bytes()];
     let mut add = |fields| replica.call(&[vec![&b"XADD"[..], b"s", b"*"], field.repeat(fields)].concat());
     assert!(add(2).starts_with(b"$"));

@@ -268,7 +268,8 @@ fn the_name_of_a_stream_belongs_to_its_group() {
 }
 
 fn execute(store: &mut Store, classes: Classes, entry: &[u8], is_write: bool) -> Bytes {
-    let (mut reply, mut events) = (BytesMut::new(), EventBuffer::default());
+    let mut reply = BytesMut::new();
+    let mut events = EventBuffer::default();
     events.classes = classes;
     if is_write {
         apply_entry(store, &mut events, entry, &mut reply).unwrap();
@@ -281,7 +282,8 @@ fn execute(store: &mut Store, classes: Classes, entry: &[u8], is_write: bool) ->
 #[test]
 #[ignore = "slow"]
 fn replicas_agree_whatever_their_subscribers_and_snapshots() {
-    let (mut one, mut other) = (recording_store(50_000), recording_store(50_000));
+    let mut one = recording_store(50_000);
+    let mut other = recording_store(50_000);
     Workload::run(1, 5, 3_000, |entry, is_write| {
         if is_write && other.revision() % 100 == 0 {
             let bytes = saved(&Machine::with_store(other.clone(), Slot(1)));
@@ -369,7 +371,9 @@ fn expire_some(store: &mut Store, keys: &BTreeSet<(u8, Vec<u8>)>, entry: &[u8], 
 #[ignore = "slow"]
 fn every_change_of_a_random_workload_is_recorded() {
     for seed in search::seeds(0..1) {
-        let (mut store, mut seen, mut keys) = (recording_store(1 << 30), 0, BTreeSet::new());
+        let mut store = recording_store(1 << 30);
+        let mut seen = 0;
+        let mut keys = BTreeSet::new();
         let mut random = fastrand::Rng::with_seed(seed);
         Workload::run(seed, 5, 3_000, |entry, is_write| {
             if !is_write {

@@ -63,7 +63,9 @@ fn evict(replica: &mut Replica, revision: u64, needs_ttl: &str, victims: &[Candi
 #[test]
 #[ignore = "slow"]
 fn used_memory_agrees_with_the_allocations_for_every_type_and_size() {
-    let (short, medium, long) = ("x".repeat(100), "x".repeat(3_000), "x".repeat(100_000));
+    let short = "x".repeat(100);
+    let medium = "x".repeat(3_000);
+    let long = "x".repeat(100_000);
     let ratios = [
         (4_000, 1, "SET K 1".to_owned()),
         (4_000, 1, "SET K 1 EX 100".to_owned()),
@@ -136,7 +138,8 @@ fn consecutive_samples_visit_every_key_once_however_the_keys_are_tagged() {
     for key in 0..512 {
         node.ask(&format!("MSET {{tag}}{key} 1 plain{key} 1"));
     }
-    let (store, mut sweep) = (node.replica.machine.store(), Sweep::default());
+    let store = node.replica.machine.store();
+    let mut sweep = Sweep::default();
     let visited = (0..8).flat_map(|_| store.sample(AllKeysRandom, 0.125, &mut sweep));
     assert_eq!(visited.map(|candidate| candidate.victim).collect::<BTreeSet<_>>().len(), 1_024);
 }
@@ -235,7 +238,8 @@ fn evict_spares_keys_that_were_written_after_the_sample_and_emits_events_for_the
     for line in ["SET old 1 EX 100", "SET rewritten 1 EX 100", "SET permanent 1", "SET expired 1 EX 1"] {
         node.ask(line);
     }
-    let (revision, victims) = (node.replica.machine.store().revision(), node.all_candidates());
+    let revision = node.replica.machine.store().revision();
+    let victims = node.all_candidates();
     node.ask("SET rewritten 2 EX 100");
     let mut untracked = node.replica.restored();
     feed.subscribe(Classes::ALL);

@@ -153,7 +153,8 @@ fn a_group_ignores_a_copy_that_is_older_than_its_libraries() {
 #[test]
 fn lua_follows_redis_7_4_only_from_cluster_version_4_on() {
     const MISPLACED: &str = "if true then return 1 else elseif true then end";
-    let (mut old, mut new) = (Replica::at(ClusterVersion::V3), Replica::new());
+    let mut old = Replica::at(ClusterVersion::V3);
+    let mut new = Replica::new();
     let compiles = "return loadstring(ARGV[1]) ~= nil";
     for (script, before, after) in [
         (

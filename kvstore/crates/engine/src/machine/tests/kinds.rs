@@ -70,7 +70,8 @@ fn a_call_without_a_store_option_is_a_read() {
         ("GEORADIUS k 1 2 3 km", false),
         ("GEORADIUSBYMEMBER k a 3 km STOREDIST l", true),
     ] {
-        let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
+        let mut buffer = format!("{line}\r\n").into_bytes();
+        let mut parser = Parser::default();
         parser.parse(&mut buffer).unwrap();
         let args = parser.command(0, &buffer);
         assert_eq!(named(args.get(0)).unwrap().resolve(args).is_write(), is_write, "{line}");

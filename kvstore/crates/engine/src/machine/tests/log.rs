@@ -14,12 +14,14 @@ use crate::{
 fn a_large_batch_has_the_same_effect_as_its_commands_one_by_one() {
     let mut payloads = vec![Bytes::from_static(b"garbage"), encoded(op::MSET, &[])];
     for round in 0..200 {
-        let (key, tagged) = (format!("key{}", round * 7), format!("{{tag}}{}", round % 30));
+        let key = format!("key{}", round * 7);
+        let tagged = format!("{{tag}}{}", round % 30);
         payloads.push(encoded(op::SET, &[&key, &tagged]));
         payloads.push(encoded(op::APPEND, &[&tagged, &key]));
         payloads.push(encoded(op::DEL, &[&format!("key{}", round * 3), "missing", ""]));
     }
-    let (mut one_by_one, mut at_once) = (Machine::default(), Machine::default());
+    let mut one_by_one = Machine::default();
+    let mut at_once = Machine::default();
     for machine in [&mut one_by_one, &mut at_once] {
         for key in 0..6_000 {
             machine.run(op::SET, &[&format!("key{key}"), "value"]);
@@ -63,7 +65,8 @@ fn scripts_and_commands_that_combine_keys_may_be_slow_also_in_a_transaction() {
 fn the_machine_keeps_the_contract_of_state_machines() {
     let mut commands = Vec::new();
     for round in 0..12 {
-        let (key, value) = (format!("key{}", round % 5), format!("value{round}"));
+        let key = format!("key{}", round % 5);
+        let value = format!("value{round}");
         commands.push(encoded(op::SET, &[&key, &value]));
         commands.push(encoded(op::MSET, &["a", &value, &key, "b"]));
         commands.push(encoded(op::INCR, &["n"]));

@@ -156,7 +156,8 @@ fn the_budget_covers_a_second_of_redis_time() {
     for (script, nanos) in REDIS_NANOS {
         // Compiling is paid for only once.
         replica.apply(encoded(crate::op::SCRIPT_LOAD, &[script]));
-        let (mut store, mut reply) = (replica.machine.store().clone(), BytesMut::new());
+        let mut store = replica.machine.store().clone();
+        let mut reply = BytesMut::new();
         let entry = replica.encode(&EVAL, &[script.as_bytes(), b"0"]);
         let units = apply_entry(&mut store, &mut EventBuffer::default(), &entry, &mut reply).unwrap();
         assert_eq!(reply, "_\r\n", "{script}");

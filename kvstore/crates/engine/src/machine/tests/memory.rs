@@ -185,7 +185,9 @@ fn a_cache_accepts_a_burst_and_all_replicas_evict_the_same_keys() {
 #[ignore = "slow"]
 fn a_random_workload_at_the_limit_has_the_same_results_on_a_replica_that_loads_snapshots() {
     for evictable in ["0", "1", "2"] {
-        let (mut replica, mut count, mut rejected) = (Replica::new(), 0, 0);
+        let mut replica = Replica::new();
+        let mut count = 0;
+        let mut rejected = 0;
         replica.machine.report_to(UsageTracker::default());
         replica.machine.run(op::LIMIT_MEMORY, &["3000", "3000", "100000", evictable]);
         let mut restored = replica.restored();
@@ -226,7 +228,8 @@ fn lowering_the_limit_of_a_cache_leaves_the_excess_to_the_evictor() {
 
 #[test]
 fn one_of_several_groups_creates_only_its_share_of_the_free_memory_at_once() {
-    let (mut replica, policy) = (group_of(4), EvictionPolicy::NoEviction);
+    let mut replica = group_of(4);
+    let policy = EvictionPolicy::NoEviction;
     assert!(limit(&mut replica, 100 * MIB, policy, 59 * MIB));
     assert!(!limit(&mut replica, 100 * MIB, policy, 60 * MIB));
     assert_eq!(copy(&mut replica, 200), 10);

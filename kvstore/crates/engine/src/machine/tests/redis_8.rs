@@ -232,7 +232,8 @@ fn a_scan_continues_across_the_upgrade_with_cursors_that_fit_an_int() {
     ] {
         let mut replica = Replica::at(ClusterVersion::V5);
         (0..2_000).for_each(|number| _ = replica.ask(&add.replace('#', &format!("m{number}"))));
-        let (mut cursor, mut found) = (0_u64, BTreeSet::new());
+        let mut cursor = 0_u64;
+        let mut found = BTreeSet::new();
         for page in 0.. {
             if page == 20 {
                 replica.apply(encoded(op::UPGRADE, &["6"]));

@@ -7,7 +7,8 @@ use crate::{Cursor, Machine, op, testing::Drive};
 
 /// The keys that a scan with pages of `count` returns. Calls `between` after each page.
 fn scan_all(machine: &mut Machine, count: &str, mut between: impl FnMut(&mut Machine)) -> Vec<String> {
-    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    let mut cursor = "0".to_owned();
+    let mut found = Vec::new();
     let end = Cursor::at(16384).number().to_string();
     while cursor != end {
         let reply = machine.run(op::SCAN, &[&cursor, "16384", "COUNT", count]);

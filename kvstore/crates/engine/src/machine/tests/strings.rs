@@ -199,7 +199,8 @@ fn a_write_to_a_chunk_that_nothing_shares_allocates_nothing() {
 
 #[test]
 fn a_short_string_takes_one_allocation_of_its_own_size() {
-    let (mut store, value) = (new_store(), vec![1; 16 << 10]);
+    let mut store = new_store();
+    let value = vec![1; 16 << 10];
     store.space.set(b"k", &value);
     store.space.remove(b"k");
     let taken = allocation_counter::measure(|| store.space.set(b"k", &value));
@@ -223,8 +224,10 @@ fn a_rollback_restores_keys_that_were_written_in_turn_in_nested_scopes() {
         (0..40).for_each(|key| _ = store.space.append(&[key], b"x"));
         store.space.digest()
     };
-    let (first, outer) = (write_all(&mut store), store.begin());
-    let (second, inner) = (write_all(&mut store), store.begin());
+    let first = write_all(&mut store);
+    let outer = store.begin();
+    let second = write_all(&mut store);
+    let inner = store.begin();
     write_all(&mut store);
     store.rollback(inner);
     assert_eq!(store.space.digest(), second);
@@ -283,7 +286,8 @@ fn the_upgrade_to_version_4_converts_the_long_strings_of_every_database() {
 
 #[test]
 fn commands_that_need_a_whole_string_accept_a_long_one() {
-    let (mut replica, long) = (Replica::new(), "ab".repeat(10_000));
+    let mut replica = Replica::new();
+    let long = "ab".repeat(10_000);
     replica.check(&[
         (&format!("MSET w1 {long}z w2 {long} w3 b"), "+OK"),
         ("RPUSH l 1 2 3", ":3"),
@@ -308,7 +312,8 @@ fn commands_that_need_a_whole_string_accept_a_long_one() {
 #[test]
 fn restore_accepts_a_compressed_string_that_is_longer_than_any_argument() {
     // One literal byte, and back-references of 264 bytes each.
-    let (packed, len) = ([&b"\0a"[..], &b"\xe0\xff\0".repeat(64_000)].concat(), 1 + 264 * 64_000_u32);
+    let packed = [&b"\0a"[..], &b"\xe0\xff\0".repeat(64_000)].concat();
+    let len = 1 + 264 * 64_000_u32;
     let lengths = [packed.len() as u32, len].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
     let mut payload = [&b"\0\xc3"[..], &lengths.concat(), &packed, b"\x09\0"].concat();
     payload.extend(kvstore_rdb::packed::crc64(0, &payload).to_le_bytes());

@@ -193,9 +193,12 @@ fn the_change_stream_survives_a_checkpoint_and_omits_prefetches() {
 #[test]
 #[ignore = "slow"]
 fn a_random_workload_survives_restarts_reads_the_disk_only_when_predicted_and_leaks_no_blob() {
-    let (mut tiered, mut plain, mut count) = (Some(Tiered::new(0)), Replica::new().machine, 0);
+    let mut tiered = Some(Tiered::new(0));
+    let mut plain = Replica::new().machine;
+    let mut count = 0;
     Workload::run(41, ClusterVersion::NEWEST.0, 2_500, |entry, is_write| {
-        let (entry, it) = (Bytes::copy_from_slice(entry), tiered.as_mut().unwrap());
+        let entry = Bytes::copy_from_slice(entry);
+        let it = tiered.as_mut().unwrap();
         let (is_predicted, before);
         let reply = if is_write {
             is_predicted = plain.may_be_slow(&entry) || entry_may_miss(it.machine().store(), &entry);
@@ -253,7 +256,8 @@ impl Database<Machine> for InMemory {
 fn a_tiered_machine_keeps_the_contract_of_machines_on_disk() {
     let mut commands = vec![encoded(op::SET, &["first", &value(0)])];
     for round in 0..4 {
-        let (key, value) = (format!("key{}", round % 3), value(round));
+        let key = format!("key{}", round % 3);
+        let value = value(round);
         commands.push(encoded(op::APPEND, &[&key, &value.repeat(9)]));
         commands.push(encoded(op::UPGRADE, &[&(round + 1).min(4).to_string()]));
         commands.push(encoded(op::RPUSH, &["list", &value, &value]));
@@ -323,7 +327,8 @@ fn metadata_metering_overwriting_and_expiry_read_no_blob() {
 
 #[test]
 fn a_restart_reads_only_the_index_and_finds_every_value() {
-    let (mut tiered, mut plain) = (Tiered::new(1 << 20), untiered_samples());
+    let mut tiered = Tiered::new(1 << 20);
+    let mut plain = untiered_samples();
     tiered.add_samples();
     let before = tiered.blobs.reads();
     let mut tiered = tiered.restart(0);
@@ -423,7 +428,8 @@ fn a_restore_unloads_as_it_goes_even_within_one_value() {
     let mut plain = Replica::new();
     let element = vec![b'x'; 1 << 20];
     (0..48).for_each(|_| _ = plain.call(&[b"RPUSH", b"list", &element]));
-    let (bytes, mut tiered) = (saved(&plain.machine), Tiered::new(1 << 20));
+    let bytes = saved(&plain.machine);
+    let mut tiered = Tiered::new(1 << 20);
     /// Fails the test if too much of what was read is in neither the cache nor the blob store.
     struct Watched<'a>(io::Cursor<&'a [u8]>, ValueCache);
     impl io::Read for Watched<'_> {
@@ -451,8 +457,9 @@ fn only_commands_that_need_the_disk_leave_the_event_loop() {
         frozen.view().unwrap().query(query.clone()).unwrap();
         assert!(!tiered.machine().query_may_be_slow(&query), "{line}");
     }
-    let (query, set, write) =
-        (tiered.encode("ZCARD zset"), tiered.encode("SET packed 1 EX 5"), tiered.encode("HSET packed c 3"));
+    let query = tiered.encode("ZCARD zset");
+    let set = tiered.encode("SET packed 1 EX 5");
+    let write = tiered.encode("HSET packed c 3");
     assert!(!tiered.machine().query_may_be_slow(&query) && !tiered.machine().may_be_slow(&set));
     assert!(!may_read_values(&set) && may_read_values(&write) && tiered.machine().may_be_slow(&write));
 
@@ -556,7 +563,8 @@ fn a_damaged_checkpoint_is_refused_until_the_group_is_erased() {
         let mut tiered = Tiered::new(0);
         tiered.fill("key", 1);
         tiered.checkpoint().unwrap();
-        let (id, blobs) = (tiered.ids()[blob], tiered.crash());
+        let id = tiered.ids()[blob];
+        let blobs = tiered.crash();
         assert!(inject(&blobs, id));
         let cache = ValueCache::new(Arc::new(blobs.clone()), 0).unwrap();
         let error = Machine::open(&cache, 0, Feed::default()).unwrap_err();
@@ -603,7 +611,8 @@ fn a_read_only_machine_changes_no_blob() {
     let mut tiered = Tiered::new(0);
     tiered.add_samples();
     tiered.checkpoint().unwrap();
-    let (expected, blobs) = (key_hash(&saved(tiered.machine())), tiered.crash());
+    let expected = key_hash(&saved(tiered.machine()));
+    let blobs = tiered.crash();
     blobs.put(&[(BlobId::new(0, 1 << 30), b"orphan")]).unwrap();
     [Fault::Put, Fault::Delete].into_iter().for_each(|fault| blobs.fail(fault));
     let cache = ValueCache::new(Arc::new(blobs), 0).unwrap();
@@ -639,7 +648,8 @@ fn a_key_whose_value_is_on_disk_takes_less_than_200_bytes() {
     let mut tiered = Tiered::new(0);
     tiered.fill("{tag}key:0000", KEYS);
     tiered.checkpoint().unwrap();
-    let (blobs, mut opened) = (tiered.crash(), None);
+    let blobs = tiered.crash();
+    let mut opened = None;
     let memory = allocation_counter::measure(|| opened = Tiered::open(blobs, 0).ok());
     assert!(memory.bytes_current / (KEYS as i64) < 200 && opened.is_some(), "{memory:?}");
 }
@@ -735,7 +745,8 @@ fn a_run_of_cold_writes_loads_its_values_in_advance_and_each_only_once() {
     let mut tiered = Tiered::new(0);
     tiered.fill("key", 40);
     let mut tiered = tiered.restart(1 << 20);
-    let (slot, mut replies) = (tiered.machine().applied().next(), Vec::new());
+    let slot = tiered.machine().applied().next();
+    let mut replies = Vec::new();
     let command = |key| {
         let payload = tiered.encode(&format!("APPEND key{key} x"));
         ApplyCommand { slot, ballot: Ballot::ZERO, id: ProposalId::default(), payload }

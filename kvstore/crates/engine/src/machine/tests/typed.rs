@@ -63,7 +63,8 @@ fn a_blocking_command_reports_its_timeout_its_keys_and_what_it_waits_for() {
             wait(Some(6), &[9], Awaited::ConsumerGroup("g".into())),
         ),
     ] {
-        let (mut buffer, mut parser) = (format!("{line}\r\n").into_bytes(), Parser::default());
+        let mut buffer = format!("{line}\r\n").into_bytes();
+        let mut parser = Parser::default();
         parser.parse(&mut buffer).unwrap();
         let args = parser.command(0, &buffer);
         assert_eq!(Wait::of(op::named(args.get(0)).unwrap(), args), expected, "{line}");
@@ -96,7 +97,8 @@ fn the_result_of_a_proposal_is_decoded() {
         Reply::of(&replica.apply(encoded(op::EXPIRE, &["n", "1"]))),
         Reply::Error(CommandError::ClockNotSet)
     );
-    let (incr, get) = (encoded(op::INCR, &["n"]), encoded(op::MGET, &["n"]));
+    let incr = encoded(op::INCR, &["n"]);
+    let get = encoded(op::MGET, &["n"]);
     let mut exec = |operands: &[&[u8]]| {
         replica.apply(codec::encoded(0, op::EXEC.code, operands.iter().copied()).freeze())
     };

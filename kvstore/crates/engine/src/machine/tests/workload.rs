@@ -296,7 +296,8 @@ impl Workload {
                     continue;
                 }
                 "SOME" | "PAIRS" | "SCORES" => {
-                    let (first, count) = (self.below(10), self.pick(&[1, 1, 2, 3, 8, 70, 150]));
+                    let first = self.below(10);
+                    let count = self.pick(&[1, 1, 2, 3, 8, 70, 150]);
                     for member in first..first + count {
                         if word == "SCORES" {
                             self.expand("F|N", args);

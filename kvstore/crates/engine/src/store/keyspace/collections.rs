@@ -26,7 +26,9 @@ impl Keyspace {
     /// Modifies a collection at the current revision, starting from an empty one if the key is missing. A
     /// collection that becomes empty is removed.
     pub(crate) fn modify<T>(&mut self, key: &[u8], kind: Kind, work: impl FnOnce(&mut Tables) -> T) -> T {
-        let (name, clock, revision) = (HashedKey::of(key), self.clock, self.revision);
+        let name = HashedKey::of(key);
+        let clock = self.clock;
+        let revision = self.revision;
         self.save(key);
         let record = self.slots.of_mut(key).get_mut(&name).filter(|record| !record.is_expired(clock));
         let Some(record) = record else {

@@ -26,7 +26,8 @@ impl Keyspace {
         if self.disk().is_some() {
             return;
         }
-        let (pins, expires_at) = (Pins::bulk(), record.expires_at());
+        let pins = Pins::bulk();
+        let expires_at = record.expires_at();
         match (record.kind(), record.string(&pins)) {
             (_, StringRef::Chunked(chunks, _)) => {
                 let mut string = StringBuf::default();

@@ -54,10 +54,12 @@ impl Keyspace {
 
     /// Writes `part` at `offset`, or appends it if `offset` is `None`. Returns the new length.
     fn splice(&mut self, key: &[u8], offset: Option<usize>, part: &[u8]) -> usize {
-        let (record, revision) = (self.get(key), self.revision);
+        let record = self.get(key);
+        let revision = self.revision;
         let pins = Pins::default();
         let string = record.map(|record| record.string(&pins)).unwrap_or_default();
-        let (offset, expires_at) = (offset.unwrap_or(string.len()), record.and_then(Record::expires_at));
+        let offset = offset.unwrap_or(string.len());
+        let expires_at = record.and_then(Record::expires_at);
         let len = string.len().max(offset + part.len());
         match string {
             StringRef::Chunked(..) => self.write_chunks(key, offset, part),

@@ -74,7 +74,8 @@ impl Record {
             }
             return;
         }
-        let (bytes, value) = (self.bytes(), self.key_and_rest().1);
+        let bytes = self.bytes();
+        let value = self.key_and_rest().1;
         if disk.accepts(value.len()) {
             let packed = Packed {
                 blob: Blob::new(disk, Arc::new(value.to_vec())),

@@ -186,7 +186,8 @@ impl Node {
                 let (at, from, replaced) =
                     if appends { (summary.rows, run.len(), None) } else { target.within(run) };
                 let replaces = replaced.is_some();
-                let (is_first, is_last) = (at == 0, at + usize::from(replaces) == summary.rows);
+                let is_first = at == 0;
+                let is_last = at + usize::from(replaces) == summary.rows;
                 let is_incremental = summary.is_order_independent(row) || is_first || is_last;
                 if is_incremental {
                     let rest = replaced.map_or(*summary, |replaced| summary.without(replaced, is_first));
@@ -296,7 +297,8 @@ impl Node {
                 let children = Arc::make_mut(children);
                 let mut start = 0;
                 children.retain_mut(|child| {
-                    let (first, rows) = (start, child.summary.rows);
+                    let first = start;
+                    let rows = child.summary.rows;
                     start += rows;
                     let removed = range.start.max(first)..range.end.min(start);
                     if removed.is_empty() {
@@ -376,7 +378,9 @@ pub(super) fn child_index(children: &[Child], key: &[u8], pins: &Pins) -> usize 
 /// Searches a run for `key`. Returns its position or insertion point, the byte offset, and the row if it
 /// exists.
 pub(super) fn search<'a>(run: &'a [u8], key: &[u8]) -> (usize, usize, Option<Row<'a>>) {
-    let (mut rows, mut at, mut from) = (Run(run), 0, 0);
+    let mut rows = Run(run);
+    let mut at = 0;
+    let mut from = 0;
     while let Some(row) = rows.next() {
         match compare(row.key, key) {
             Ordering::Less => {
@@ -399,7 +403,8 @@ fn offset(run: &[u8], at: usize) -> usize {
 
 /// Replaces the byte range `old` of a run with `row`.
 fn overwrite(run: &mut Vec<u8>, old: Range<usize>, row: Row<'_>) {
-    let (before, end) = (run.len(), old.start + row.bytes());
+    let before = run.len();
+    let end = old.start + row.bytes();
     let after = before - old.end + end;
     if after > run.capacity() {
         run.reserve_exact((after - before).max(MIN_GROWTH_BYTES));

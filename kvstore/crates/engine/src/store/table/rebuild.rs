@@ -65,9 +65,11 @@ impl<'a> Builder<'a> {
             while removed.next_if(|range| range.end <= position).is_some() {}
             removed.peek().cloned().unwrap_or(usize::MAX..usize::MAX)
         };
-        let (node, summary) = (table.root.clone(), table.summary);
+        let node = table.root.clone();
+        let summary = table.summary;
         let root = Child { node, summary, first: Separator::from(&[][..]), is_sealed: false };
-        let (shares_leaves, mut positions) = (layout == Layout::Shared && table.is_large(), 0..0);
+        let shares_leaves = layout == Layout::Shared && table.is_large();
+        let mut positions = 0..0;
         for (leaf, page) in leaves(slice::from_ref(&root)) {
             positions = positions.end..positions.end + leaf.summary.rows;
             let range = next_removed(positions.start);
@@ -129,7 +131,8 @@ impl Table {
         layout: Layout,
         disk: Option<&Disk>,
     ) {
-        let (was_large, mut builder) = (self.is_large(), Builder::replacing(self, disk));
+        let was_large = self.is_large();
+        let mut builder = Builder::replacing(self, disk);
         builder.copy(self, layout, ranges);
         *self = builder.finish();
         // Once it is repacked, what is left may fit in a record.
@@ -140,7 +143,8 @@ impl Table {
 
     /// Repacks the rows that `keep` accepts. Holds one leaf at a time.
     pub(in crate::store) fn retain(&mut self, keep: impl Fn(Row<'_>) -> bool, disk: Option<&Disk>) {
-        let (mut builder, pins) = (Builder::replacing(self, disk), Pins::default());
+        let mut builder = Builder::replacing(self, disk);
+        let pins = Pins::default();
         let copy = |row: Row<'_>| {
             if keep(row) {
                 builder.push(row);

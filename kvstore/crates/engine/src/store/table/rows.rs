@@ -101,7 +101,8 @@ impl<'a> Rows<'a> {
     /// with the index of the chosen child.
     #[inline]
     fn descend(self, position: usize, mut pass: impl FnMut(&'a [Child], usize, &'a Pins)) -> (Self, usize) {
-        let (mut rows, mut at) = (if position < self.rows { self } else { Self::default() }, position);
+        let mut rows = if position < self.rows { self } else { Self::default() };
+        let mut at = position;
         while let Storage::Branch(children, pins) = rows.storage {
             let mut index = 0;
             while at >= children[index].summary.rows {

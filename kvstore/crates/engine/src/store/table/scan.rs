@@ -82,7 +82,8 @@ impl<'a> Rows<'a> {
         let range = range.start..range.end.min(self.len());
         let rows = if range.is_empty() { Rows::default() } else { self };
         let (mut path, leaf, at) = Path::back_from(rows, range.end.saturating_sub(1));
-        let (mut leaf, mut bounds) = (leaf.lease(), Vec::new());
+        let mut leaf = leaf.lease();
+        let mut bounds = Vec::new();
         bounds.extend(row_bounds(&leaf).take(at + 1));
         let rows = iter::from_fn(move || {
             if bounds.is_empty() {
@@ -123,7 +124,8 @@ impl<'a> Rows<'a> {
 fn row_bounds(bytes: &[u8]) -> impl Iterator<Item = [usize; 3]> {
     let mut run = Run(bytes);
     iter::from_fn(move || {
-        let (Row { key, value }, end) = (run.next()?, bytes.len() - run.0.len());
+        let Row { key, value } = run.next()?;
+        let end = bytes.len() - run.0.len();
         Some([end - value.len() - key.len(), end - value.len(), end])
     })
 }

@@ -49,7 +49,8 @@ fn prefix(key: &[u8]) -> &[u8] {
 
 impl From<&[u8]> for Separator {
     fn from(key: &[u8]) -> Self {
-        let (bytes, mut short) = (prefix(key), [0; SHORT_BYTES]);
+        let bytes = prefix(key);
+        let mut short = [0; SHORT_BYTES];
         match short.get_mut(..bytes.len()) {
             Some(inline) => {
                 inline.copy_from_slice(bytes);

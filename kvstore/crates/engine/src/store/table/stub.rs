@@ -34,7 +34,9 @@ impl Table {
         }
         let leaf = |_| {
             let page = Page::read_stub(stubs, from)?;
-            let (rows, digest, power) = (take_number(from)? as usize, take_number(from)?, take_number(from)?);
+            let rows = take_number(from)? as usize;
+            let digest = take_number(from)?;
+            let power = take_number(from)?;
             Ok(Child {
                 summary: Summary { rows, bytes: page.len(), digest, power },
                 first: Separator::from(take_bytes(from)?),

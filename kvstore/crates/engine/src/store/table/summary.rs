@@ -70,7 +70,8 @@ const BASE_INVERSE: u64 = inverse(BASE);
 
 /// The inverse modulo 2^64 by Newton's method. Each iteration doubles the number of correct bits.
 const fn inverse(odd: u64) -> u64 {
-    let (mut inverse, mut round) = (odd, 0);
+    let mut inverse = odd;
+    let mut round = 0;
     while round < 5 {
         inverse = inverse.wrapping_mul(2_u64.wrapping_sub(odd.wrapping_mul(inverse)));
         round += 1;

@@ -60,7 +60,8 @@ impl Blob {
         len: u32,
         epoch: Epoch,
     ) -> Self {
-        let (disk, epoch) = (disk.clone(), epoch.into());
+        let disk = disk.clone();
+        let epoch = epoch.into();
         Self(Arc::new(Inner { disk, number, len, epoch, ticket: Ticket::new(siblings) }))
     }
 
@@ -99,7 +100,8 @@ impl Blob {
         if interrupt::is_trial() {
             return self.peek();
         }
-        let (cache, ticket) = (self.0.disk.cache(), &self.0.ticket);
+        let cache = self.0.disk.cache();
+        let ticket = &self.0.ticket;
         cache.get(self.id(), ticket).unwrap_or_else(|| {
             let bytes = self.read();
             cache.admit(self.id(), ticket, bytes.clone());

@@ -344,8 +344,8 @@ impl Cache {
     fn maintain(&self) -> io::Result<bool> {
         let is_high = self.resident_bytes() > self.high_water_mark();
         // Run both steps even if one fails: on a full disk, deleting frees space for writing.
-        let (deleted, evicted) =
-            (self.delete_some(), if is_high { self.evict_some().map(drop) } else { Ok(()) });
+        let deleted = self.delete_some();
+        let evicted = if is_high { self.evict_some().map(drop) } else { Ok(()) };
         Ok(evicted.and(deleted)? || is_high)
     }
 
@@ -370,7 +370,8 @@ impl Cache {
     /// Unloads values until the cache is within its capacity. Stops after the present excess, because
     /// another group may keep the cache full for as long as it restores a snapshot.
     pub(crate) fn trim(&self) -> io::Result<()> {
-        let (excess, mut unloaded) = (self.resident_bytes().saturating_sub(self.capacity), 0);
+        let excess = self.resident_bytes().saturating_sub(self.capacity);
+        let mut unloaded = 0;
         while unloaded <= excess && self.is_full() && self.resident_bytes() > 0 {
             unloaded += self.evict_some()?;
         }

@@ -72,7 +72,9 @@ impl Index {
         let (disk, numbers) = Disk::open(cache, group)?;
         let mut stubs =
             StubReader { disk: disk.clone(), blobs: vec![None; numbers.len()], numbers, siblings: None };
-        let (mut saved, mut checkpoint, mut bytes) = (Saved::default(), None, 0);
+        let mut saved = Saved::default();
+        let mut checkpoint = None;
+        let mut bytes = 0;
         if let Some(&root) = stubs.numbers.iter().rfind(|number| is_root(**number)) {
             let (header, segments) = decode_root(&disk.read(root, None)?)?;
             let mut from = SegmentReader {
@@ -128,7 +130,8 @@ impl Index {
         header: &[u8],
         write: impl FnOnce(&mut dyn Write, StubWriter) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (cache, mut saved) = (self.disk.cache(), lock(&self.saved));
+        let cache = self.disk.cache();
+        let mut saved = lock(&self.saved);
         if epoch < saved.epoch {
             return Err(io::Error::other("a later checkpoint has replaced this one"));
         }
@@ -163,7 +166,8 @@ impl Index {
 
     /// Writes a root that refers to `segments`, which are durable and ascending.
     fn commit(&self, saved: &mut Saved, header: &[u8], segments: Vec<u64>) -> io::Result<()> {
-        let (cache, mut bytes) = (self.disk.cache(), FORMAT.to_vec());
+        let cache = self.disk.cache();
+        let mut bytes = FORMAT.to_vec();
         put_bytes(&mut bytes, header);
         segments.iter().for_each(|number| put_varint(&mut bytes, *number));
         let root = cache.next_number() + 1;
@@ -190,7 +194,8 @@ fn decode_root(root: &[u8]) -> io::Result<(Vec<u8>, Vec<u64>)> {
         let message = "unknown checkpoint format; if a newer release wrote it, upgrade this node";
         return Err(io::Error::new(io::ErrorKind::Unsupported, message));
     };
-    let (header, mut segments) = (take_bytes(&mut rest)?.to_vec(), Vec::new());
+    let header = take_bytes(&mut rest)?.to_vec();
+    let mut segments = Vec::new();
     while !rest.is_empty() {
         segments.push(take_number(&mut rest)?);
     }
@@ -205,7 +210,8 @@ struct SegmentWriter<'a> {
 
 impl Write for SegmentWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (segment, number) = (&bytes[..bytes.len().min(SEGMENT_BYTES)], self.disk.cache().next_number());
+        let segment = &bytes[..bytes.len().min(SEGMENT_BYTES)];
+        let number = self.disk.cache().next_number();
         self.numbers.push(number);
         self.disk.cache().put([(self.disk.id(number), segment)].into_iter())?;
         self.bytes += segment.len() as u64;
@@ -274,7 +280,8 @@ impl StubReader {
     }
 
     pub(in crate::store) fn take_blob(&mut self, from: &mut &[u8]) -> io::Result<Blob> {
-        let (number, len) = (take_number(from)?, take_number(from)? as u32);
+        let number = take_number(from)?;
+        let len = take_number(from)? as u32;
         let at = self.numbers.binary_search(&number);
         let at =
             at.map_err(|_| self.disk.damaged(invalid(&format!("{} is missing", self.disk.id(number)))))?;

@@ -74,7 +74,8 @@ impl Pins {
         if self.pinned_bytes.get() < MAX_LEASED_BYTES || self.link(Span::of(blob)).get().is_some() {
             return Lease::Pinned(self.get(blob));
         }
-        let (number, bytes) = (blob.number(), self.read(blob));
+        let number = blob.number();
+        let bytes = self.read(blob);
         self.recent.set(Some((number, bytes.clone())));
         Lease::Unpinned { bytes, number, pins: self }
     }
@@ -89,7 +90,8 @@ impl Pins {
 
     /// The link that holds `span`, or the empty one where it belongs.
     fn link(&self, span: Span) -> &Link {
-        let (mut link, mut path) = (&self.root, span.path());
+        let mut link = &self.root;
+        let mut path = span.path();
         while let Some(pin) = link.get().filter(|pin| pin.span != span) {
             link = &pin.children[path as usize & 1];
             path >>= 1;

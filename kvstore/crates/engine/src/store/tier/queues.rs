@@ -165,7 +165,8 @@ impl Queues {
 
     /// Like [`peek`](Self::peek), and counts a use.
     pub(super) fn get(&mut self, id: BlobId, ticket: &Ticket) -> Option<Buffer> {
-        let (clock, burst) = (self.clock, self.capacity / 256);
+        let clock = self.clock;
+        let burst = self.capacity / 256;
         let entry = self.find(id, ticket.index.load(Relaxed))?;
         // A scan with a small `COUNT` reads each leaf several times in a row. Such repeated reads must not
         // promote the leaf out of probation.
@@ -228,7 +229,8 @@ impl Queues {
     /// Unloads clean blobs, and begins to write dirty ones, until the rest would fit in `target` bytes. May
     /// stop early, so call it in a loop. No other write may be in progress.
     pub(super) fn evict(&mut self, target: u64) -> Vec<Write> {
-        let (mut writes, mut writing_bytes) = (Vec::new(), 0);
+        let mut writes = Vec::new();
+        let mut writing_bytes = 0;
         for _ in 0..MAX_VISITS {
             if self.bytes() - writing_bytes <= target {
                 break;
@@ -267,7 +269,8 @@ impl Queues {
         max_bytes: u64,
         filter: impl Fn(BlobId) -> bool,
     ) -> Option<Vec<Write>> {
-        let (mut writes, mut bytes) = (Vec::new(), 0);
+        let mut writes = Vec::new();
+        let mut bytes = 0;
         let end = self.entries.len().min(*cursor + MAX_VISITS);
         if *cursor >= end {
             return None;

@@ -99,7 +99,8 @@ impl Reader {
     /// Creates the table for a new array or object, enforcing the depth limit.
     fn open(&self, m: &mut Machine<'_>, depth: usize) -> Result<TableId, Fault> {
         if depth as i64 >= m.options.json.decode_depth {
-            let (depth, at) = (depth + 1, self.start + 1);
+            let depth = depth + 1;
+            let at = self.start + 1;
             let why = format!("Found too many nested data structures ({depth}) at character {at}");
             return Err(library_error(m, &why));
         }

@@ -135,7 +135,8 @@ fn array_length(m: &mut Machine<'_>, table: TableId) -> Result<Option<usize>, Fa
         return Ok(Some(m.heap.table(table).length()));
     }
     m.heap.budget.steps(m.heap.table(table).places() / 4)?;
-    let (mut largest, mut items) = (0.0_f64, 0.0);
+    let mut largest = 0.0_f64;
+    let mut items = 0.0;
     for (key, _) in m.heap.table(table).iter() {
         match key {
             Value::Number(number) if number >= 1.0 && number.floor() == number => {

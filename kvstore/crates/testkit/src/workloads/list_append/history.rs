@@ -172,7 +172,8 @@ fn real_time_edges(history: &[Transaction]) -> Vec<(usize, usize)> {
 
 /// The nodes of some cycle, in order.
 fn find_cycle(nodes: usize, edges: &[(usize, usize)]) -> Option<Vec<usize>> {
-    let (mut predecessors, mut successors) = (vec![Vec::new(); nodes], vec![0_usize; nodes]);
+    let mut predecessors = vec![Vec::new(); nodes];
+    let mut successors = vec![0_usize; nodes];
     for (from, to) in edges {
         predecessors[*to].push(*from);
         successors[*from] += 1;
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn cycles_through_reads_writes_and_real_time_are_found() {
-        let (write, last) = ([Append(1, 10), Append(2, 20)], [Read(1, vec![10]), Read(2, vec![20])]);
+        let write = [Append(1, 10), Append(2, 20)];
+        let last = [Read(1, vec![10]), Read(2, vec![20])];
         let with = |from, steps: &[Step]| verdict(&[(0, 5, &write), (from, 8, steps), (9, 10, &last)], &[]);
         assert_eq!(with(1, &[Read(1, vec![]), Read(2, vec![])]), "ok");
         assert!(with(6, &[Read(1, vec![])]).starts_with("dependency cycle"), "a stale read");

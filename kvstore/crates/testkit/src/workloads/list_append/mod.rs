@@ -86,7 +86,8 @@ impl ListAppend {
     }
 
     fn start_with(target: &Target, seed: u64, shards: Option<u64>) -> Self {
-        let (stop, started) = (Arc::new(AtomicBool::new(false)), Instant::now());
+        let stop = Arc::new(AtomicBool::new(false));
+        let started = Instant::now();
         let spawn = |id| {
             let random = Rng::with_seed(seed ^ 0x1157_0000 ^ id);
             let worker = Worker {
@@ -211,7 +212,8 @@ impl Worker {
 /// Sends a transaction in two parts, `delay` apart, and only then reads the replies.
 async fn execute(client: &mut Client, form: Form, mut steps: Vec<Step>, delay: Duration) -> Transaction {
     let [head, tail] = commands(form, &steps);
-    let (invoked, mut last) = (Instant::now(), Value::Null);
+    let invoked = Instant::now();
+    let mut last = Value::Null;
     let exchange = async {
         client.exchange(&head, 0, drop).await?;
         sleep(delay).await;
@@ -233,7 +235,8 @@ async fn execute(client: &mut Client, form: Form, mut steps: Vec<Step>, delay: D
 /// Sends the steps as one pipeline, and returns each as a transaction of its own.
 async fn execute_pipeline(client: &mut Client, steps: Vec<Step>) -> Vec<Transaction> {
     let [head, tail] = commands(Form::Pipeline, &steps);
-    let (invoked, mut replies) = (Instant::now(), Vec::new());
+    let invoked = Instant::now();
+    let mut replies = Vec::new();
     let all = [&head[..], &tail[..]].concat();
     // A command whose reply did not arrive has an unknown outcome.
     let _ = client.exchange(&all, all.len(), |reply| replies.push(reply)).await;

@@ -51,7 +51,8 @@ impl std::fmt::Display for Record {
             outcome.clear();
             write!(outcome, "{output:?}")?;
         }
-        let (client, node) = (self.client, self.node);
+        let client = self.client;
+        let node = self.node;
         let command = input.line(&self.key);
         write!(
             formatter,

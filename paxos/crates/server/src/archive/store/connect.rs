@@ -140,7 +140,8 @@ mod tests {
             (Some("https://s3.eu-west-1.amazonaws.com"), true),
             (Some("http://127.0.0.1:1"), false),
         ] {
-            let (endpoint, access_key_id) = (endpoint.map(Into::into), Some("test".into()));
+            let endpoint = endpoint.map(Into::into);
+            let access_key_id = Some("test".into());
             let access = ArchiveAccess { endpoint, access_key_id, ..ArchiveAccess::default() };
             let s3 = configure(AmazonS3Builder::new(), &access).unwrap();
             assert_eq!(s3.get_config_value(&Key::Checksum).is_some(), is_sent, "{access:?}");

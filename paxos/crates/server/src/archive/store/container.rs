@@ -112,13 +112,16 @@ pub(crate) struct Decoder<R> {
 
 impl<R: Read> Decoder<R> {
     pub(super) fn new(from: R, url: String, name: &str, keys: &[Key]) -> Result<Self> {
-        let (checksum, content) = (crc32c(name.as_bytes()), io::Cursor::default());
+        let checksum = crc32c(name.as_bytes());
+        let content = io::Cursor::default();
         let mut this =
             Self { from, url, read_bytes: 0, checksum, key: None, blocks: 0, content, outcome: None };
         if this.array()? != *MAGIC {
             return Err(this.damaged("it is not part of an archive"));
         }
-        let ([format, is_encrypted], id, salt) = (this.array()?, this.array()?, this.array::<32>()?);
+        let [format, is_encrypted] = this.array()?;
+        let id = this.array()?;
+        let salt = this.array::<32>()?;
         this.verify("its header is corrupt, or it was written under another name")?;
         if format != FORMAT {
             return Err(Error::Unrestorable(format!(
@@ -261,7 +264,8 @@ mod tests {
 
     #[test]
     fn any_listed_key_decrypts_and_a_wrong_key_is_not_mistaken_for_damage() {
-        let (plain, sealed) = (encode(b"content", &[]), encode(b"content", &KEYS[1..]));
+        let plain = encode(b"content", &[]);
+        let sealed = encode(b"content", &KEYS[1..]);
         let is_legible = |stored: &[u8]| stored.windows(7).any(|window| window == b"content");
         assert!(is_legible(&plain) && !is_legible(&sealed));
         assert_ne!(sealed, encode(b"content", &KEYS[1..]), "each upload has its own key");

@@ -36,7 +36,8 @@ impl CredentialProvider for KeyFile {
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let (path, previous) = (self.path.clone(), Arc::clone(&last()));
+        let path = self.path.clone();
+        let previous = Arc::clone(&last());
         if let Ok(Ok(current)) = spawn_blocking(move || read(&path, &previous)).await {
             *last() = current.into();
         }

@@ -36,7 +36,8 @@ impl Key {
     }
 
     pub(super) fn derive(&self, salt: &[u8], name: &str) -> LessSafeKey {
-        let (secret, context) = (Salt::new(HKDF_SHA256, salt).extract(&self.0), [name.as_bytes()]);
+        let secret = Salt::new(HKDF_SHA256, salt).extract(&self.0);
+        let context = [name.as_bytes()];
         LessSafeKey::new(secret.expand(&context, &AES_256_GCM).expect("HKDF can produce 32 bytes").into())
     }
 }

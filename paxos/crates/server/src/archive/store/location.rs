@@ -54,8 +54,8 @@ impl Location {
         bytes: usize,
         request: impl Future<Output = object_store::Result<T>> + Send + 'static,
     ) -> Pending<Result<T>> {
-        let (url, limit) =
-            (self.url.clone(), TIMEOUT + Duration::from_secs(bytes as u64 / MIN_BYTES_PER_SECOND));
+        let url = self.url.clone();
+        let limit = TIMEOUT + Duration::from_secs(bytes as u64 / MIN_BYTES_PER_SECOND);
         let admitted = self.platform.as_ref().map_or(Ok(()), |platform| platform.admit_store_request());
         Pending::task(async move {
             admitted.map_err(|error| Error::Store(url.clone(), error.to_string()))?;
@@ -77,9 +77,11 @@ impl Location {
 
     /// Repeats `attempt` while the store is unavailable, for up to `retry_for`.
     pub(super) fn read<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-        let (began, mut delay) = (Instant::now(), MIN_RETRY_DELAY);
+        let began = Instant::now();
+        let mut delay = MIN_RETRY_DELAY;
         loop {
-            let (result, left) = (attempt(), self.retry_for.saturating_sub(began.elapsed()));
+            let result = attempt();
+            let left = self.retry_for.saturating_sub(began.elapsed());
             match result {
                 Err(error @ Error::Unavailable(..)) if !left.is_zero() => {
                     tracing::warn!("{error}; retrying for another {} s", left.as_secs());

@@ -84,12 +84,15 @@ impl Store {
         after: &str,
         parse: impl Fn(Listed<'_>) -> Option<T>,
     ) -> Result<Vec<T>> {
-        let (directory, mut all) = (self.root.join(directory), Vec::new());
-        let (mut after, mut listing) = (directory.join(after).path, None);
+        let directory = self.root.join(directory);
+        let mut all = Vec::new();
+        let mut after = directory.join(after).path;
+        let mut listing = None;
         loop {
             // Only S3 is retried, and it lists in order, so a new listing can start after the last page.
             let (page, rest): (Vec<ObjectMeta>, _) = directory.read(|| {
-                let (listing, after) = (listing.take(), after.clone());
+                let listing = listing.take();
+                let after = after.clone();
                 directory.call(async move |it| {
                     let mut rest =
                         listing.unwrap_or_else(|| it.client.list_with_offset(Some(&it.path), &after));
@@ -131,7 +134,8 @@ impl Store {
         if self.root.path.as_ref().is_empty() {
             return Err(Error::Missing(url));
         }
-        let (mut rest, mut start) = (download(self.root.clone())?, Vec::new());
+        let mut rest = download(self.root.clone())?;
+        let mut start = Vec::new();
         (&mut rest)
             .take(MAGIC.len() as u64)
             .read_to_end(&mut start)

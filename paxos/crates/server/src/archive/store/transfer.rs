@@ -89,7 +89,8 @@ impl Upload {
             self.to.start(effort, async move { multipart.lock().await.complete().await }).wait()?;
             self.multipart = None;
         } else {
-            let (to, content) = (self.to.clone(), mem::take(&mut self.buffer).freeze());
+            let to = self.to.clone();
+            let content = mem::take(&mut self.buffer).freeze();
             self.to
                 .start(content.content_length(), async move { to.client.put(&to.path, content).await })
                 .wait()?;
@@ -128,7 +129,9 @@ pub(super) fn download(from: Location) -> Result<Box<dyn Read + Send>> {
     Ok(match found.payload {
         GetResultPayload::File(file, _) => Box::new(file),
         GetResultPayload::Stream(stream) => {
-            let (chunk, stream, object) = (Bytes::new(), Some(stream), found.meta);
+            let chunk = Bytes::new();
+            let stream = Some(stream);
+            let object = found.meta;
             Box::new(Download { from, object, stream, chunk, received: 0 })
         }
     })
@@ -146,7 +149,8 @@ struct Download {
 impl Download {
     /// After a failure, requests the rest of the same object.
     fn next_chunk(&mut self) -> Result<Option<Bytes>> {
-        let (stream, range) = (self.stream.take(), Some(GetRange::Offset(self.received)));
+        let stream = self.stream.take();
+        let range = Some(GetRange::Offset(self.received));
         let rest = stream.ok_or_else(|| GetOptions {
             range,
             if_match: self.object.e_tag.clone(),

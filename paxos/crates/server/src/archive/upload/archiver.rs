@@ -75,7 +75,8 @@ impl Archiver {
             bases: Arc::new(Semaphore::new(MAX_BASES)),
             counters: Counters::default(),
         });
-        let (first, cluster) = (node.groups().into_iter().min_by_key(Group::id), node.identity().cluster);
+        let first = node.groups().into_iter().min_by_key(Group::id);
+        let cluster = node.identity().cluster;
         Arc::new(Self { shared, first, sources: Mutex::default(), store, cluster, manifest, is_provisional })
     }
 
@@ -86,9 +87,11 @@ impl Archiver {
 
     /// Archives until the tasks are dropped, or passed to [`stop`](Self::stop).
     pub(crate) fn start(self: &Arc<Self>) -> Tasks {
-        let (tasks, _runtime) =
-            (Tasks::default(), self.shared.platform.allows_threads().then(|| RUNTIME.enter()));
-        let (this, stop, mut running) = (Arc::clone(self), tasks.drain_token(), JoinSet::new());
+        let tasks = Tasks::default();
+        let _runtime = self.shared.platform.allows_threads().then(|| RUNTIME.enter());
+        let this = Arc::clone(self);
+        let stop = tasks.drain_token();
+        let mut running = JoinSet::new();
         this.add_new_groups(&mut running, &stop);
         tasks.spawn(async move {
             while stop.run_until_cancelled(sleep(SCAN_INTERVAL)).await.is_some() {
@@ -112,7 +115,8 @@ impl Archiver {
                 continue;
             }
             sources.insert(source.group.id(), Arc::clone(&source));
-            let (this, stop) = (Arc::clone(self), stop.clone());
+            let this = Arc::clone(self);
+            let stop = stop.clone();
             running.spawn(async move {
                 while this.shared.clock.now_ms().is_none() {
                     if stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
@@ -272,11 +276,12 @@ fn group_report(source: &Source) -> Option<GroupArchiveReport> {
     let group = source.group.id().0;
     if let Some(error) = progress.audit_error {
         let slot = progress.audited.unwrap_or_default();
-        let (lag_ms, alarm) =
-            (source.age(slot.next()).as_millis() as u64, Some(format!("may not be archived: {error}")));
+        let lag_ms = source.age(slot.next()).as_millis() as u64;
+        let alarm = Some(format!("may not be archived: {error}"));
         return Some(GroupArchiveReport { group, slot: 0, time: 0, lag_ms, alarm });
     }
-    let (led, end) = (progress.leads_since?.elapsed(), progress.restorable.unwrap_or_default());
+    let led = progress.leads_since?.elapsed();
+    let end = progress.restorable.unwrap_or_default();
     let lag_ms = match progress.restorable {
         None => (led.as_millis() as u64).max(1),
         Some(_) if source.group.metrics().applied_index.get() <= end.slot.0 => 0,

@@ -57,7 +57,8 @@ pub(super) async fn run(source: &Source, history: &History) -> Infallible {
 
 /// Compares the store with this node's progress. Then uploads a base if one is due, or waits until one may be.
 async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalog>) -> Result<()> {
-    let (config, mut progress) = (&source.shared.config, source.progress.subscribe());
+    let config = &source.shared.config;
+    let mut progress = source.progress.subscribe();
     // A base is written only where the log has been accepted, with this key and these entries.
     let before = progress.wait_for(|it| it.uploaded.is_some() && it.log_error.is_none()).await?.clone();
     source.call(history, |history| history.create()).await?;
@@ -74,7 +75,8 @@ async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalo
         segments.clear();
     }
     // Lifecycle rules and bulk deletions reach these first.
-    let (oldest, checks) = ([newest, segments.first().copied()], segments.len().div_ceil(SEGMENTS_PER_CHECK));
+    let oldest = [newest, segments.first().copied()];
+    let checks = segments.len().div_ceil(SEGMENTS_PER_CHECK);
     let listed_bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
     let mut catalog = Catalog::new(source.group.id(), bases, segments, Vec::new());
     let end = catalog.ranges().pop().map(|range| Point { slot: range.last, time: range.to });
@@ -130,18 +132,17 @@ async fn upload(source: &Source, history: &History) -> Result<()> {
         Ok((machine.applied(), machine.snapshot()?, FrozenDigest::of(machine)))
     });
     let (slot, snapshot, digest) = frozen.await??;
-    let (base, cancel) = (source.object(Kind::Base, slot, source.point(slot)), CancellationToken::new());
+    let base = source.object(Kind::Base, slot, source.point(slot));
+    let cancel = CancellationToken::new();
     let skips = Some(Skips(source.group.skipped()));
     let _guard = cancel.clone().drop_guard();
     let write = move |history: History| {
-        let (_permit, header) = (
-            permit,
-            BaseHeader {
-                manifest: history.manifest.clone(),
-                digest: digest.and_then(|it| it.compute(&cancel)),
-                skips,
-            },
-        );
+        let _permit = permit;
+        let header = BaseHeader {
+            manifest: history.manifest.clone(),
+            digest: digest.and_then(|it| it.compute(&cancel)),
+            skips,
+        };
         history.write(&base, &header, |to| {
             let mut to = BufWriter::with_capacity(64 << 10, Cancellable(to, cancel));
             snapshot.write_to(&mut to).and_then(|()| to.flush())
@@ -174,10 +175,11 @@ impl<W: Write> Write for Cancellable<W> {
 
 /// Applies the retention whenever the bases have changed.
 async fn expire(source: &Source, history: &History, mut listings: watch::Receiver<Catalog>) {
-    let (retention, mut oldest) =
-        (u64::try_from(source.shared.config.retention.as_millis()).unwrap_or(u64::MAX), None);
+    let retention = u64::try_from(source.shared.config.retention.as_millis()).unwrap_or(u64::MAX);
+    let mut oldest = None;
     while retention > 0 && !matches!(timeout(EXPIRY_INTERVAL, listings.changed()).await, Ok(Err(_))) {
-        let (bases, now) = (listings.borrow().clone(), source.shared.now());
+        let bases = listings.borrow().clone();
+        let now = source.shared.now();
         let delete = move |history: History| {
             let needed = oldest_needed(&history, &bases, now, retention)?;
             if let Some(base) = needed.filter(|_| needed != oldest) {

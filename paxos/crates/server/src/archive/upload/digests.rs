@@ -34,7 +34,9 @@ impl Digests {
         if Some(Instant::now()) < *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             return None;
         }
-        let (freezing, computing, cancel) = (self.clone(), self.clone(), CancellationToken::new());
+        let freezing = self.clone();
+        let computing = self.clone();
+        let cancel = CancellationToken::new();
         let _guard = cancel.clone().drop_guard();
         let frozen = group.inspect_any(move |machine| {
             let slot = Some(machine.applied()).filter(|slot| *slot == machine.reaches())?;
@@ -45,7 +47,8 @@ impl Digests {
     }
 
     fn charge<T>(&self, work: impl FnOnce() -> T) -> T {
-        let (began, result) = (Instant::now(), work());
+        let began = Instant::now();
+        let result = work();
         let mut due = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *due = Some(due.unwrap_or(began).max(began) + PAUSE_FACTOR * began.elapsed());
         result

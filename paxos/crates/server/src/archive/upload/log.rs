@@ -161,7 +161,8 @@ async fn find_start(source: &Source, history: &History) -> Result<Cursor> {
         ensure_applied(source, base.last).await?;
         check_key(source, history, base).await?;
     }
-    let (base, applied) = (base.map(|base| base.last), source.applied().await?);
+    let base = base.map(|base| base.last);
+    let applied = source.applied().await?;
     // A new archive starts a little early, since the previous leader may be completing the first base.
     let early = end.or(base).is_none().then(|| Slot(applied.0.saturating_sub(NEAR_SLOTS)));
     for slot in base.or(early).into_iter().chain([applied]) {
@@ -177,7 +178,8 @@ async fn find_start(source: &Source, history: &History) -> Result<Cursor> {
 
 /// Searches backwards from the applied slot, because listing a week of segments takes minutes.
 pub(super) async fn last_segment(source: &Source, history: &History) -> Result<Option<Object>> {
-    let (applied, mut distance) = (source.applied().await?, NEAR_SLOTS);
+    let applied = source.applied().await?;
+    let mut distance = NEAR_SLOTS;
     loop {
         let from = Slot(applied.0.saturating_sub(distance));
         let last = source.list(history, Kind::Segment, from).await?.pop();
@@ -243,7 +245,9 @@ impl Cursor {
         source: &Source,
         stop: &CancellationToken,
     ) -> Result<(Object, Header, Builder)> {
-        let (first, shared, mut content) = (self.done.slot.next(), &source.shared, Builder::default());
+        let first = self.done.slot.next();
+        let shared = &source.shared;
+        let mut content = Builder::default();
         let deadline = Instant::now() + shared.config.interval.saturating_sub(source.age(first));
         let full = MIN_SEGMENT_BYTES.max(SEGMENT_BYTES / shared.groups);
         let mut is_current = self.fetch(source, source.applied().await?, &mut content, full).await?;

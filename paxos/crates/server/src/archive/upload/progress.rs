@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn segments_count_only_while_they_are_connected_to_a_base() {
-        let (mut progress, at) = (Progress::default(), |slot| Point { slot: Slot(slot), time: slot });
+        let mut progress = Progress::default();
+        let at = |slot| Point { slot: Slot(slot), time: slot };
         progress.continue_after(at(1));
         progress.add_segment(at(5), 0);
         assert_eq!(progress.restorable, None);

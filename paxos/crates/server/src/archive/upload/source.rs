@@ -203,7 +203,8 @@ impl Source {
     /// its leader, or is slow.
     async fn keep_up(&self, mut prompt: Slot) -> Slot {
         let leader = self.group.leader();
-        let (first, applied) = (*leader.borrow(), || Slot(self.group.metrics().applied_index.get()));
+        let first = *leader.borrow();
+        let applied = || Slot(self.group.metrics().applied_index.get());
         while let Some(chosen) = self.group.known_chosen() {
             let began = Instant::now();
             sleep(PROMPT_INTERVAL).await;
@@ -233,7 +234,8 @@ impl Source {
         history: &History,
         call: impl FnOnce(History) -> Result<T, E> + Send + 'static,
     ) -> Result<T> {
-        let (history, permit) = (history.clone(), Arc::clone(&self.shared.threads).acquire_owned().await?);
+        let history = history.clone();
+        let permit = Arc::clone(&self.shared.threads).acquire_owned().await?;
         self.shared.platform.blocking(move || (call(history), permit)).await?.0.map_err(Into::into)
     }
 

@@ -125,7 +125,8 @@ mod tests {
     #[test]
     fn a_late_entry_takes_the_time_of_its_commands_if_all_have_a_plausible_one() {
         let exact = |time| Stamp { time, is_late: false };
-        let (previous, late) = (exact(100_000), Stamp { time: 900_000, is_late: true });
+        let previous = exact(100_000);
+        let late = Stamp { time: 900_000, is_late: true };
         for (commands, expected) in [
             (&[Some(101_000), Some(0), Some(102_000)][..], exact(102_000)),
             (&[], previous),
@@ -142,12 +143,14 @@ mod tests {
 
     #[test]
     fn a_time_is_never_early_and_stays_in_its_second_unless_it_is_marked_late() {
-        let (mut timeline, slots) = (Timeline::default(), 250_000);
+        let mut timeline = Timeline::default();
+        let slots = 250_000;
         timeline.caught_up(Slot::ZERO);
         (1..=slots).for_each(|slot| timeline.note(Point { slot: Slot(slot), time: slot * 300 }));
         assert_eq!((timeline.old.len(), timeline.recent.len()), (MAX_OLD, MAX_RECENT));
         for slot in (1..=slots).step_by(7).map(Slot) {
-            let (time, actual) = (timeline.time_of(slot).unwrap(), slot.0 * 300);
+            let time = timeline.time_of(slot).unwrap();
+            let actual = slot.0 * 300;
             assert!(time >= actual);
             assert_eq!(time > actual.next_multiple_of(1_000), timeline.is_late(slot));
         }

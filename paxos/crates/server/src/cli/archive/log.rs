@@ -43,7 +43,8 @@ pub(crate) fn run(
     describe: &dyn Fn(&ApplyCommand) -> Vec<String>,
 ) -> Result {
     let history = options.source.open(program)?;
-    let (mut search, mut is_complete) = (Search { options, describe, first: BTreeMap::new() }, true);
+    let mut search = Search { options, describe, first: BTreeMap::new() };
+    let mut is_complete = true;
     for catalog in history.catalogs()? {
         for gap in catalog.gaps() {
             eprint_line!(
@@ -84,7 +85,8 @@ pub(crate) fn run(
 
 impl<F: Fn(&ApplyCommand) -> Vec<String>> Search<'_, F> {
     fn scan(&mut self, history: &History, catalog: &Catalog, range: &Range) -> Result<(), archive::Error> {
-        let (since, until) = (self.options.since.unwrap_or(0), self.options.until.unwrap_or(u64::MAX));
+        let since = self.options.since.unwrap_or(0);
+        let until = self.options.until.unwrap_or(u64::MAX);
         // No state is needed, so the end of a segment is as good a start as a base.
         let segments =
             catalog.segments.iter().filter(|segment| (range.first..=range.last).contains(&segment.last));

@@ -56,7 +56,8 @@ pub(crate) fn run(program: Program, options: &VerifyOptions, format: Arc<dyn Bac
 
 async fn verify(program: Program, options: &VerifyOptions, format: Arc<dyn BackupFormat>) -> Result {
     let VerifyOptions { source, to, scratch_dir } = options.clone();
-    let (history, parent) = (source.open(program)?, scratch_dir.unwrap_or_else(std::env::temp_dir));
+    let history = source.open(program)?;
+    let parent = scratch_dir.unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new()
         .prefix(&format!("{program}-verify-"))
         .permissions(Permissions::from_mode(0o700))
@@ -153,7 +154,9 @@ impl Findings {
         base: &Object,
         machines: &mut impl Machines,
     ) -> anyhow::Result<Replayed> {
-        let (group, slot, startup) = (catalog.group, base.last, Startup::default());
+        let group = catalog.group;
+        let slot = base.last;
+        let startup = Startup::default();
         let ends = catalog.ranges().into_iter().map(|range| range.last).filter(|last| *last >= slot);
         let end = catalog.bases.iter().map(|next| next.last).filter(|next| *next > slot).chain(ends).min();
         let plan = catalog.plan_from(base, Target::Slot(end.unwrap_or(slot)))?;

@@ -156,7 +156,9 @@ impl Group {
         for ((at, after), (_, before)) in changes {
             self.changes_seen += 1;
             self.promotions.check(before, at, after)?;
-            let (group, before, after) = (self.index, before.clone(), after.clone());
+            let group = self.index;
+            let before = before.clone();
+            let after = after.clone();
             world.notify(Notice::MembershipChosen { group, before, after });
         }
         Ok(())
@@ -170,7 +172,8 @@ impl Group {
         before: Slot,
         run: &Run,
     ) -> Check {
-        let (node, upto) = (subject.node, run.upto);
+        let node = subject.node;
+        let upto = run.upto;
         let expected = (before.0 + 1..=upto.0).flat_map(|slot| self.history.to_apply(Slot(slot)));
         ensure!(
             expected.eq(run.commands.iter().cloned()) && before < upto,

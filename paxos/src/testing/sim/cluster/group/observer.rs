@@ -105,7 +105,8 @@ impl Observer {
 }
 
 pub(crate) fn status_changed(coverage: &mut Coverage, config: &Config, before: &Status, now: &Status) {
-    let (led, leads) = (before.phase == Phase::Leader, now.phase == Phase::Leader);
+    let led = before.phase == Phase::Leader;
+    let leads = now.phase == Phase::Leader;
     coverage.record_if(led && !leads, Event::LeaderSteppedDown);
     coverage.record_if(led && !leads && now.standing != Standing::Voter, Event::LeaderRemovedItself);
     let newly_removed = now.standing == Standing::Removed && before.standing != Standing::Removed;

@@ -56,7 +56,8 @@ pub(crate) struct Results {
 
 impl Results {
     pub(super) fn new(workload: &dyn AnyWorkload) -> Self {
-        let (auditor, setup) = (workload.auditor(), workload.setup());
+        let auditor = workload.auditor();
+        let setup = workload.setup();
         Self { auditor, audited: Slot::ZERO, disputed: None, setup, has_success: false, failure: None }
     }
 
@@ -166,8 +167,8 @@ impl Results {
             })
         });
         if let Some((payload, reply, detail)) = violation {
-            let (command, reply) =
-                (workload.show(PayloadKind::Command, payload), workload.show(PayloadKind::Reply, reply));
+            let command = workload.show(PayloadKind::Command, payload);
+            let reply = workload.show(PayloadKind::Reply, reply);
             self.disputed = Some(slot);
             let detail =
                 format!("slot {slot}: {detail}\n    the command:  {command}\n    its reply:    {reply}");
@@ -186,7 +187,8 @@ impl Results {
 
     /// I8: a restored or reopened machine has the same state as those that applied the log up to its slot.
     pub(crate) fn restored(&mut self, history: &History, subject: Subject<'_>) -> Check {
-        let (node, upto) = (subject.node, subject.machine.applied());
+        let node = subject.node;
+        let upto = subject.machine.applied();
         if history.restored(node, upto, digest_of(subject.machine))? {
             return Ok(());
         }

@@ -148,13 +148,15 @@ impl Context<'_, '_> {
 
     /// The group's snapshot store, if the node has one.
     pub(super) fn open_store(&self, mishap: Option<Mishap>) -> Option<FileStore> {
-        let (plan, files) = (&self.world.plan, &self.hardware.files[self.group.index]);
+        let plan = &self.world.plan;
+        let files = &self.hardware.files[self.group.index];
         plan.config.snapshots.then(|| files.open(self.hardware.id, plan.keep_snapshots, mishap))
     }
 
     /// Updates the node's address book, and the set of peers that its failure detector monitors.
     pub(super) fn update_book(&mut self, update: impl FnOnce(&mut AddressBook) -> bool) {
-        let (own, now) = (self.hardware.id, self.now());
+        let own = self.hardware.id;
+        let now = self.now();
         let EventLoop { book, peers, relays, .. } = self.event_loop;
         if update(book) {
             relays.set_addresses(book.reached().iter().map(|(node, address)| (*node, address.as_str())));

@@ -231,7 +231,8 @@ impl Hardware {
                 database.backup = Some(database.current.backup());
             }
         }
-        let (disk, coverage) = (&self.disk, &mut world.coverage);
+        let disk = &self.disk;
+        let coverage = &mut world.coverage;
         let unsynced = disk.unsynced().len();
         let mut keep = if world.plan.mode == Mode::Sweep { 0 } else { world.random.index(unsynced + 1) };
         if let Some(store) = &mut self.store {

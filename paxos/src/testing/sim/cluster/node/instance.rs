@@ -116,7 +116,8 @@ impl Instance {
     }
 
     pub(super) fn participant(&self, node: NodeId) -> Participant {
-        let (membership, identity) = (self.membership().membership.clone(), self.host.group_identity());
+        let membership = self.membership().membership.clone();
+        let identity = self.host.group_identity();
         Participant { node, guard: self.guard.clone(), membership, identity }
     }
 
@@ -222,7 +223,8 @@ impl Instance {
         }
         self.call(cx, |host, now, port| host.flush(now, port))?;
         self.outputs.monitor.flushed(cx, self.host.replica())?;
-        let (id, now) = (cx.hardware.id, cx.now());
+        let id = cx.hardware.id;
+        let now = cx.now();
         match self.host.replica().deadline().filter(|deadline| is_ticked && *deadline <= now) {
             None => Ok(()),
             Some(deadline) => {
@@ -282,8 +284,8 @@ impl Instance {
     fn check_machine(&self, cx: &Context<'_, '_>) -> Result<(), Stop> {
         let Some(Failure { mut violation, command }) = self.probe.take_failure() else { return Ok(()) };
         if let Some(command) = command {
-            let (id, shown) =
-                (cx.hardware.id, cx.world.workload.show(PayloadKind::Command, &command.payload));
+            let id = cx.hardware.id;
+            let shown = cx.world.workload.show(PayloadKind::Command, &command.payload);
             let _ = write!(violation.detail, "\n    {id} was at slot {}, applying {shown}", command.slot);
         }
         Err(Stop::Machine(violation))
@@ -298,7 +300,8 @@ impl Instance {
     /// Occasionally replaces the machine with a copy restored from its snapshot, which must be
     /// indistinguishable.
     fn swap_snapshot(&mut self, cx: &mut Context<'_, '_>) -> Check {
-        let (id, world) = (cx.hardware.id, &mut *cx.world);
+        let id = cx.hardware.id;
+        let world = &mut *cx.world;
         if !world.has(Fault::SnapshotSwap)
             || cx.hardware.has_databases()
             || cx.hardware.is_witness()
@@ -352,7 +355,8 @@ impl Instance {
         let mut port = Port { cx, outputs: &mut outputs, is_request: false, verdict: Ok(()) };
         host.stop(now, &mut port, end);
         port.verdict?;
-        let (id, open) = (cx.hardware.id, outputs.requests.first_open());
+        let id = cx.hardware.id;
+        let open = outputs.requests.first_open();
         ensure!(open.is_none(), "exactly once", "{id} has ended without answering {open:?}");
         drop(host);
         outputs.jobs.finish(cx);

@@ -46,7 +46,8 @@ impl Jobs {
 
     pub(super) fn spawn(&mut self, cx: &mut Context<'_, '_>, status: &Status, job: Job) -> Check {
         self.check_spawn(cx, job.kind)?;
-        let (world, node) = (&mut *cx.world, cx.hardware.index());
+        let world = &mut *cx.world;
+        let node = cx.hardware.index();
         world.coverage.paths.record(&job.kind);
         let mut duration = mean_duration(world, job.kind);
         match job.kind {
@@ -118,7 +119,8 @@ impl Jobs {
             Some(Step::Report(_, results)) => return Ok(results),
             None => return Ok(Vec::new()),
         };
-        let (kind, mishap) = (job.kind, draw_mishap(cx.world, job.kind));
+        let kind = job.kind;
+        let mishap = draw_mishap(cx.world, job.kind);
         cx.trace(|| format!("runs {kind:?}, mishap {mishap:?}"));
         let (results, ended) = run(cx, job, mishap)?;
         let delay =
@@ -134,7 +136,8 @@ impl Jobs {
     pub(super) fn interrupt(self, cx: &mut Context<'_, '_>) -> Check {
         for step in self.steps.into_events() {
             let Step::Run(job) = step else { continue };
-            let (world, is_on_disk) = (&mut *cx.world, cx.hardware.has_databases());
+            let world = &mut *cx.world;
+            let is_on_disk = cx.hardware.has_databases();
             let mishap = match job.kind {
                 JobKind::SaveCheckpoint(_) => {
                     world.coverage.record_machine(MachineEvent::CrashedInCheckpoint);
@@ -202,7 +205,8 @@ fn mean_duration(world: &mut World<'_>, kind: JobKind) -> u64 {
 }
 
 fn draw_mishap(world: &mut World<'_>, kind: JobKind) -> Option<Mishap> {
-    let (failures, flips) = (world.plan.snapshot_failure_permille, world.plan.chunk_damage_permille);
+    let failures = world.plan.snapshot_failure_permille;
+    let flips = world.plan.chunk_damage_permille;
     let permille = match kind {
         JobKind::LoadChunk => {
             return world.goes_wrong(flips).then(|| Mishap::Flipped(world.random.index(1 << 20)));
@@ -222,7 +226,9 @@ fn draw_mishap(world: &mut World<'_>, kind: JobKind) -> Option<Mishap> {
 fn run(cx: &mut Context<'_, '_>, job: Job, mishap: Option<Mishap>) -> Result<(Vec<Done>, u64), Violation> {
     // A job that sees its clock advance may use up its time slice.
     let tick = if cx.world.has(Fault::Pause) && cx.world.goes_wrong(100) { 6 * MS } else { 0 };
-    let (time, clock, kind) = (Cell::new(cx.world.now), cx.hardware.clock, job.kind);
+    let time = Cell::new(cx.world.now);
+    let clock = cx.hardware.clock;
+    let kind = job.kind;
     let store = cx.open_store(mishap);
     let mut results = Vec::new();
     job.run(

@@ -194,7 +194,8 @@ impl Node {
         bytes: Bytes,
         sent_under: Option<Ballot>,
     ) -> Check {
-        let (id, now) = (self.id(), self.hardware.clock.read(world.now));
+        let id = self.id();
+        let now = self.hardware.clock.read(world.now);
         let Some(process) = &mut self.process else { return Ok(()) };
         let malformed = |error| Violation::new("wire", format!("{id} cannot decode a peer's frame: {error}"));
         for mut frame in Frames::verify(bytes).map_err(malformed)?.iter() {

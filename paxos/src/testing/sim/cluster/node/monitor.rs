@@ -122,7 +122,9 @@ impl Monitor {
                 cx.world.coverage.record_if(is_resumed, Event::FetchResumed);
                 let leader = same.map_or(self.status.leader, |source| source.leader);
                 self.source = Some(Source { peer: *from, upto: *upto, leader, has_reconnected: false });
-                let (group, sender, receiver) = (cx.group.index, index_of(*from), cx.hardware.index());
+                let group = cx.group.index;
+                let sender = index_of(*from);
+                let receiver = cx.hardware.index();
                 cx.world.expose(Exposure::SnapshotTransfer { group, sender, receiver });
             }
             _ => {}
@@ -135,7 +137,9 @@ impl Monitor {
             cx.hardware.id,
             cx.group.oracle.conformance.output(cx.hardware.id, output),
         )?;
-        let (id, coverage, emitted) = (cx.hardware.id, &mut cx.world.coverage, self.emitted);
+        let id = cx.hardware.id;
+        let coverage = &mut cx.world.coverage;
+        let emitted = self.emitted;
         coverage.paths.record(output);
         match output {
             Output::Apply(entry) => {
@@ -159,7 +163,8 @@ impl Monitor {
                 if header.upto > emitted {
                     coverage.record_machine(MachineEvent::WitnessSkipped);
                 }
-                let (upto, stored) = (header.upto, cx.group.stored);
+                let upto = header.upto;
+                let stored = cx.group.stored;
                 ensure!(
                     upto <= stored,
                     "witness",
@@ -255,7 +260,8 @@ impl Monitor {
         run: &Run,
         machine: &dyn StateMachine,
     ) -> Check {
-        let (id, before) = (cx.hardware.id, core::mem::replace(&mut self.machine.applied, run.upto));
+        let id = cx.hardware.id;
+        let before = core::mem::replace(&mut self.machine.applied, run.upto);
         ensure!(
             !self.machine.is_distrusted,
             "I4",
@@ -300,7 +306,8 @@ impl Monitor {
 
     /// Checks the replica after all its outputs have been executed.
     pub(super) fn flushed(&mut self, cx: &mut Context<'_, '_>, replica: &Replica) -> Check {
-        let (id, group) = (cx.hardware.id, cx.group.index);
+        let id = cx.hardware.id;
+        let group = cx.group.index;
         if cx.world.events.is_multiple_of(UNDONE_CHECK_INTERVAL) {
             let undone = replica.left_undone();
             ensure!(undone.is_none(), "contract", "{id} left work undone: {undone:?}");

@@ -286,7 +286,8 @@ impl Process {
         group: usize,
         call: impl FnOnce(&mut Instance, &mut Context<'_, '_>) -> Result<(), Stop>,
     ) -> Check {
-        let (instance, cx) = (&mut self.instances[group], &mut outside.of(group, &mut self.event_loop));
+        let instance = &mut self.instances[group];
+        let cx = &mut outside.of(group, &mut self.event_loop);
         match instance.as_mut().map(|instance| call(instance, cx)) {
             Some(Err(stop)) => instance.take().map_or(Ok(()), |instance| instance.halt(cx, stop)),
             _ => Ok(()),
@@ -369,7 +370,8 @@ impl Process {
     }
 
     fn update_relays(&mut self, world: &mut World<'_>, hardware: &Hardware) -> Check {
-        let (links, now) = (self.event_loop.peers.links(), hardware.clock.read(world.now));
+        let links = self.event_loop.peers.links();
+        let now = hardware.clock.read(world.now);
         let (probes, changes) = self.event_loop.relays.tick(links, now);
         for change in changes {
             world.trace(|| format!("n{} {change:?}", hardware.id));
@@ -434,7 +436,8 @@ impl Process {
             self.event_loop.postponed.push(Timer::Heard(sender, beat));
             return Ok(());
         }
-        let ((from, storage), now) = (sender, hardware.clock.read(world.now));
+        let (from, storage) = sender;
+        let now = hardware.clock.read(world.now);
         let heard = self.event_loop.contacts.heard(sender, beat, now, || is_listed(&self.instances, sender));
         for group in (0..self.instances.len()).filter(|_| heard.is_newly_reached) {
             self.push(world, group, Item::Event(Event::Reached(from, storage)));

@@ -106,13 +106,16 @@ impl Requests {
         caller: &Caller,
         answer: Answer<'_>,
     ) -> Check {
-        let (id, node, token) = (cx.hardware.id, cx.hardware.index(), caller.token);
+        let id = cx.hardware.id;
+        let node = cx.hardware.index();
+        let token = caller.token;
         cx.world.coverage.paths.record(&answer);
         cx.trace(|| format!("  answer #{}", token.0));
         let Some(kind) = self.open.remove(&token) else {
             return Err(Violation::new("exactly once", format!("{id} answers {token:?}, which is not open")));
         };
-        let (world, group) = (&mut *cx.world, &mut *cx.group);
+        let world = &mut *cx.world;
+        let group = &mut *cx.group;
         match (kind, answer) {
             (Kind::Write, Answer::Applied { command, reply, .. }) => {
                 world.notify(Notice::Ended { token, reply: Some(reply), leader: None });

@@ -36,7 +36,9 @@ pub(super) struct Started {
 }
 
 pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Result<Started, Violation> {
-    let (id, group, now) = (cx.hardware.id, cx.group.id(), cx.now());
+    let id = cx.hardware.id;
+    let group = cx.group.id();
+    let now = cx.now();
     let store = cx.open_store(None).map(|store| Arc::new(store) as Arc<dyn SnapshotStore>);
     let (machine, opened) = open_machine(cx, store.as_deref())?;
     let position = Position::at_start(&*machine, &opened);
@@ -49,7 +51,8 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         cx.group.results.restored(&cx.group.history, subject)?;
     }
     let start = recover(cx, incarnation, &opened)?;
-    let (promised, chosen) = (start.hard_state.promised, start.hard_state.chosen.max(position.restored_at));
+    let promised = start.hard_state.promised;
+    let chosen = start.hard_state.chosen.max(position.restored_at);
     let stored = start.tail.last().map_or(chosen, |(slot, _)| *slot);
     let reached = if position.is_distrusted { Slot::ZERO } else { machine.reaches() };
     if !cx.hardware.is_witness() {
@@ -94,7 +97,8 @@ fn open_machine(
     cx: &mut Context<'_, '_>,
     store: Option<&dyn SnapshotStore>,
 ) -> Result<(Machine, Opened), Violation> {
-    let (id, group) = (cx.hardware.id, cx.group.index);
+    let id = cx.hardware.id;
+    let group = cx.group.index;
     let is_witness = cx.hardware.is_witness();
     let mut machine: Machine = match cx.hardware.databases.get_mut(group) {
         Some(database) => database.current.open(),
@@ -106,7 +110,8 @@ fn open_machine(
         "machine",
         "the workload has a database, but its machine's persistent() returns None"
     );
-    let (own, state) = (cx.hardware.provenance(group), cx.hardware.disk.durable.group(cx.group.id()));
+    let own = cx.hardware.provenance(group);
+    let state = cx.hardware.disk.durable.group(cx.group.id());
     let log = LogState { is_empty: *state == DiskState::default(), trimmed: state.trimmed };
     let opened =
         call_machine(id, || Ok(recovery::open(store, own, log, &mut *machine)))?.map_err(|error| {
