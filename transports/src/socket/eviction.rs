@@ -61,6 +61,8 @@ impl Evictable {
 
     /// Closes one connection, and returns its address. `None` if all are protected. Cancel safe.
     pub async fn evict(&self) -> Option<IpAddr> {
+        // Connections that keep sending requests never grow old.
+        let deadline = Instant::now() + MIN_AGE;
         loop {
             let due = {
                 let mut state = locked(&self.0);
@@ -70,12 +72,13 @@ impl Evictable {
                     .max_by_key(|(_, all)| (all.len(), all.first().map(|it| Reverse(it.number))));
                 let (&address, all) = busiest?;
                 let &Candidate { number, since, ref connection } = all.get((all.len() - 1) / 2)?;
-                if since.elapsed() >= MIN_AGE {
+                let due = deadline.min(since + MIN_AGE);
+                if due <= Instant::now() {
                     connection.abort();
                     state.remove(address, number);
                     return Some(address);
                 }
-                since + MIN_AGE
+                due
             };
             sleep_until(due).await;
         }
@@ -144,5 +147,18 @@ mod tests {
             order.extend(open.extract_if(.., |_, it| it.now_or_never().is_some()).map(|(number, _)| number));
         }
         assert_eq!(order, [2, 1, 0, 3, 5]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_keeps_renewing_its_ticket_is_evicted_too() {
+        let evictable = Evictable::default();
+        let connection = evictable.add([10, 0, 0, 1].into(), async |ticket| {
+            for _ in 0..4 {
+                tokio::time::sleep(MIN_AGE / 2).await;
+                ticket.expose();
+            }
+        });
+        let (evicted, ended) = tokio::join!(evictable.evict(), connection);
+        assert!(evicted.is_some() && ended.is_err());
     }
 }

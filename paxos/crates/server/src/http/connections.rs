@@ -197,4 +197,27 @@ mod tests {
         finish.cancel();
         assert!(receive(&mut download).await.contains("end"));
     }
+
+    #[tokio::test]
+    async fn the_oldest_connection_makes_way_if_all_are_busy() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let site = Site::starting(Startup::default());
+        let endless =
+            async || Body::from_stream(futures_util::stream::pending::<Result<String, Infallible>>());
+        let (events, seen) = std::sync::mpsc::channel();
+        site.attach(Router::new().route("/endless", get(endless)), move |event| _ = events.send(event));
+        let limits = Limits { connections: 2, ..Limits::OPERATORS };
+        let listeners = ListenerSet::of(Listeners::from(listener));
+        tokio::spawn(serve(site, listeners, limits, std::future::pending::<()>()));
+
+        let mut streams = Vec::new();
+        for _ in 0..3 {
+            let mut stream = send(address, "GET /endless HTTP/1.1\r\n\r\n").await;
+            assert!(receive(&mut stream).await.starts_with("HTTP/1.1 200"));
+            streams.push(stream);
+        }
+        assert_eq!(receive(&mut streams[0]).await, "");
+        assert_eq!(seen.try_iter().filter(|event| matches!(event, PoolEvent::Evicted)).count(), 1);
+    }
 }
