@@ -37,6 +37,11 @@ pub(super) fn rewrite<'a>(command: &[&'a [u8]], target: ClusterVersion) -> Vec<W
     vec![one]
 }
 
+/// Whether [`rewrite`] drops a stream's idempotent IDs or their limits, because `target` cannot import them.
+pub(super) fn drops_idempotency(command: &[&[u8]], target: ClusterVersion) -> bool {
+    target < ClusterVersion::V7 && rewrite(command, target) != rewrite(command, ClusterVersion::V7)
+}
+
 /// Whether a command stores a result that Redis leaves unspecified, so that the target may store another one.
 ///
 /// `ANY` takes the first matches that a search comes across, and `SORT BY ALPHA` leaves ties in any order.
@@ -139,6 +144,20 @@ mod tests {
         ] {
             let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
             assert_eq!(depends_on_server(&words), expected, "{command}");
+        }
+    }
+
+    #[test]
+    fn idempotent_ids_are_dropped_only_below_cluster_version_7() {
+        for (command, expected) in [
+            ("XADD s IDMP p i 5-0 a 1", true),
+            ("XIDMPRECORD s p i 5-0", true),
+            ("XCFGSET s IDMP-MAXSIZE 5", true),
+            ("XADD s KEEPREF 5-0 IDMP 1", false),
+        ] {
+            let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+            assert_eq!(drops_idempotency(&words, ClusterVersion::V6), expected, "{command}");
+            assert!(!drops_idempotency(&words, ClusterVersion::V7), "{command}");
         }
     }
 

@@ -17,7 +17,7 @@ use crate::{
     cli::import::{
         command_reader::CommandReader,
         report::printable,
-        rewrite::{depends_on_server, rewrite},
+        rewrite::{depends_on_server, drops_idempotency, rewrite},
         server::Framing,
         sink::Sink,
         target::Batch,
@@ -30,6 +30,9 @@ use crate::{
 const BATCH_BYTES: usize = 512 << 10;
 /// A batch exceeds this size only if it holds a single command. A larger transaction is split across batches.
 const MAX_BATCH_BYTES: usize = 4 << 20;
+const DROPPED_IDEMPOTENCY: &str = "the idempotent IDs of new stream entries are not imported below cluster version 7, so a \
+    producer's retry after the cutover can add a duplicate; finish the upgrade of the target, and import again";
+
 const UNSPECIFIED_RESULT: &str = "the source has stored the result of a geo search with ANY or of SORT with \
     BY and ALPHA, and the cluster may have stored another one";
 
@@ -101,6 +104,9 @@ impl Decoder {
                 (name, _) => {
                     if depends_on_server(&words) {
                         self.events.send(Event::Uncertain(UNSPECIFIED_RESULT))?;
+                    }
+                    if drops_idempotency(&words, self.version) {
+                        self.events.send(Event::Warning(DROPPED_IDEMPOTENCY.into()))?;
                     }
                     let commands = rewrite(&words, self.version);
                     commands.iter().try_for_each(|command| batcher.push(database, command))?;
