@@ -1,4 +1,4 @@
-//! A buffer that encodes a small value with a single allocation.
+//! A buffer that encodes a small value with a single allocation. `SmallVec` is slower for the many short writes.
 
 use std::{
     io::{self, Write},
