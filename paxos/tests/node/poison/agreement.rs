@@ -6,7 +6,7 @@ use bytes::Bytes;
 use paxos::{
     ApplyCommand, Change, Group, MemorySnapshots, Node, NodeId, ProposeError, Read, ReadError, Slot,
     StateMachine, Storage,
-    node::{Poison, PoisonState, SkipError},
+    node::{Config, Poison, PoisonState, SkipError},
     replay::replay,
     router::{MachineId, Router},
     sessions::{Answer, Call, Command, Sessions},
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::Words;
 use crate::{
     cluster::{GROUP, config, members, text},
-    doubles::{Disk, Network},
+    doubles::{Disk, Network, Snapshots},
     list::List,
 };
 
@@ -27,6 +27,8 @@ struct Cluster {
     network: Network,
     stores: BTreeMap<u64, (Disk, MemorySnapshots)>,
     nodes: BTreeMap<u64, Node>,
+    /// Replaces the tests' usual configuration.
+    config: Option<Config>,
 }
 
 fn words(is_fixed: bool) -> Typed<Words> {
@@ -52,7 +54,8 @@ impl Cluster {
         self.crash(id).await;
         let (disk, snapshots) =
             self.stores.entry(id).or_insert_with(|| (Disk::new(id), MemorySnapshots::new())).clone();
-        let node = Node::builder(disk, self.network.transport()).config(config()).snapshots(snapshots);
+        let config = self.config.clone().unwrap_or_else(config);
+        let node = Node::builder(disk, self.network.transport()).config(config).snapshots(snapshots);
         let node = node.spawn().await.unwrap();
         if id <= 3 {
             node.add_group(GROUP, members(1..=3), machine).await.unwrap();
@@ -185,6 +188,42 @@ async fn a_skip_reaches_new_and_rebuilt_replicas_before_the_log_does() {
     cluster.stores.insert(3, (Disk::another(3), MemorySnapshots::new()));
     cluster.restart(3, words(true)).await;
     assert_eq!(cluster.words(3).await, "first a b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_sole_member_catches_up_from_former_members_that_have_restarted() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.group(1).skip(&command, false).await.unwrap();
+    let replica = paxos::core::Config { snapshot_entries: 1, keep_entries: 0, ..config().replica };
+    cluster.config = Some(Config { replica, ..config() });
+    cluster.restart_all(|| words(true)).await;
+    sleep(Duration::from_secs(5)).await;
+    let group = cluster.group(1);
+    group.propose(word("c")).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+
+    let snapshots = Snapshots::default();
+    let new = Node::builder(Disk::new(4), cluster.network.transport()).config(config());
+    let new = new.snapshots(snapshots.clone()).spawn().await.unwrap();
+    new.join_group(GROUP, words(true)).await.unwrap();
+    cluster.nodes.insert(4, new);
+    cluster.network.cut_off(4);
+    let node = NodeId(4);
+    let mut changes = vec![Change::AddLearner { node, address: "node-4".into() }, Change::Promote { node }];
+    changes.extend((1..=3).map(|node| Change::Remove { node: NodeId(node) }));
+    let version = group.membership().borrow().version;
+    // The result stays unknown until node 4 has caught up.
+    let _ = group.change_membership(version, changes, true).await;
+    assert!(group.membership().borrow().voters().eq([node]));
+    snapshots.fail(true);
+    cluster.network.reconnect(4);
+    sleep(Duration::from_secs(5)).await;
+    let status = cluster.group(4).status().await.replica;
+    assert!(status.chosen == Slot::ZERO && status.known > command.slot, "{status:?}");
+
+    cluster.restart_all(|| words(true)).await;
+    snapshots.fail(false);
+    assert_eq!(cluster.words(4).await, "first a b c");
 }
 
 #[tokio::test(start_paused = true)]
