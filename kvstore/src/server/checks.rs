@@ -23,6 +23,10 @@ pub(super) fn check(
     if !spec.takes(args.len()) {
         return Err(RequestError::wrong_arity(spec.name));
     }
+    // After a restart, a removed node never loads its users, so clients must not wait for that.
+    if env.cluster.availability.get() == Availability::Removed && !env.services.auth.users.are_known() {
+        check_availability(env, session, spec)?;
+    }
     if !(session.endpoints.is_public && locates_master(spec, args)) {
         env.services.auth.users.check(session, spec, args)?;
     }

@@ -431,6 +431,9 @@ fn a_removed_node_learns_of_its_removal_after_all_members_restart() {
         let group = group(&cluster, four);
         if group["standing"] == "removed" { Ok(()) } else { Err(group) }
     });
+    let read = redis::cmd("GET").arg("key").exec(&mut cluster.client(four).unwrap());
+    let error = read.unwrap_err().to_string();
+    assert!(error.contains("removed from the cluster"), "{error}");
 }
 
 #[test]
