@@ -44,7 +44,7 @@ Runs simulated clusters under faults and checks the protocol's invariants.
     --seed S [--trace]        run one seed; --trace prints every event
     --seed S --shrink         find a smaller run that fails in the same way as seed S
     --sweep NAME [--sample N] try faults and a death at the messages of the operations whose names start
-                              with NAME, or of `all`; --sample tries only about one of N schedules
+                              with NAME, or of `all`; --sample tries only about one of N pairs of faults
     --schedule S [--trace]    run one schedule of the sweep, such as remove-2of5+leases+witness5,7:hold,9:split2+3,kill1:
                               an operation on the first, second or last voter, faults before the messages that
                               --trace numbers, and a death. Neither of these two uses --nodes, --faults or the like
@@ -171,6 +171,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
     }
     if (args.options.trace.is_some() || args.shrink) && args.seeds != 1 {
         return Err("--trace and --shrink need one --seed".into());
+    }
+    let is_sweep = args.sweep.is_some() || args.schedule.is_some();
+    if !is_sweep && (args.seeds == 0 || args.from == u64::MAX) {
+        return Err(format!("no seed would run: --seeds must be at least 1, and a seed below {}", u64::MAX));
     }
     if args.shrink && args.mode == Mode::SafetyOnly {
         return Err(
@@ -381,6 +385,8 @@ mod tests {
         for (words, expected) in [
             ("--seed", "--seed needs a value"),
             ("--seeds many", "--seeds needs a whole number"),
+            ("--seeds 0", "no seed would run"),
+            ("--seed 18446744073709551615", "no seed would run"),
             ("--nodes 12", "--nodes is from 1 to 9"),
             ("--faults Rain", "unknown fault \"Rain\""),
             ("--shrink", "need one --seed"),
