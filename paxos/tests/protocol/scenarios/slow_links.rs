@@ -283,3 +283,22 @@ fn a_large_command_crosses_each_link_once_and_causes_no_election() {
         assert!(rig.shaped_bytes(1, peer) + rig.shaped_bytes(5 - peer, peer) <= 4 * MIB as u64 * 11 / 10);
     }
 }
+
+#[test]
+fn a_new_leader_stays_while_it_proposes_a_large_entry_again() {
+    for holders in [&[2][..], &[3], &[2, 3]] {
+        let mut rig = led_by(1, 3);
+        rig.propose(1, &vec![b'x'; 2 * MIB]);
+        rig.settle_where(|packet| is_accept(packet) && holders.contains(&packet.to));
+        rig.crash(1);
+        rig.take(|_| true);
+        rig.shape_link(2, 3, 5 * MBIT, ROUND_TRIP);
+        let mut ballots = std::collections::BTreeSet::new();
+        for _ in 0..12_000 / STEP {
+            pass(&mut rig);
+            ballots.extend(rig.leader().and_then(|leader| rig.status(leader).leader));
+        }
+        assert_eq!(ballots.len(), 1, "held by {holders:?}: {ballots:?}");
+        assert!([2, 3].iter().all(|node| rig.status(*node).applied >= Slot(1)), "held by {holders:?}");
+    }
+}
