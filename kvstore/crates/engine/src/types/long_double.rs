@@ -161,7 +161,7 @@ fn decimal(text: &[u8]) -> Option<LongDouble> {
     // 5^27 has 63 bits, which leaves 65 for the quotient. Later decimal places are never printed.
     const MAX_FIVES: i32 = 27;
     while power < -MAX_FIVES {
-        lost |= mantissa % 10 != 0;
+        lost |= !mantissa.is_multiple_of(10);
         mantissa /= 10;
         power += 1;
         if mantissa == 0 {
@@ -171,7 +171,7 @@ fn decimal(text: &[u8]) -> Option<LongDouble> {
     let fives = 5_u128.pow(power.unsigned_abs());
     let up = mantissa.leading_zeros();
     let shifted = mantissa << up;
-    Some(LongDouble::rounded(shifted / fives, power - up as i32, lost || shifted % fives != 0))
+    Some(LongDouble::rounded(shifted / fives, power - up as i32, lost || !shifted.is_multiple_of(fives)))
 }
 
 /// Parses hexadecimal digits with an optional point and an optional `p` exponent.

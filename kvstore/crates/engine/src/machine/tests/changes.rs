@@ -285,7 +285,7 @@ fn replicas_agree_whatever_their_subscribers_and_snapshots() {
     let mut one = recording_store(50_000);
     let mut other = recording_store(50_000);
     Workload::run(1, 5, 3_000, |entry, is_write| {
-        if is_write && other.revision() % 100 == 0 {
+        if is_write && other.revision().is_multiple_of(100) {
             let bytes = saved(&Machine::with_store(other.clone(), Slot(1)));
             other = snapshot::read(&mut &bytes[..], None, None).unwrap();
         }
