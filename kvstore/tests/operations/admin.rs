@@ -431,9 +431,10 @@ fn a_removed_node_learns_of_its_removal_after_all_members_restart() {
         let group = group(&cluster, four);
         if group["standing"] == "removed" { Ok(()) } else { Err(group) }
     });
-    let read = redis::cmd("GET").arg("key").exec(&mut cluster.client(four).unwrap());
-    let error = read.unwrap_err().to_string();
-    assert!(error.contains("removed from the cluster"), "{error}");
+    eventually("its clients are sent elsewhere", || {
+        let error = redis::cmd("GET").arg("key").exec(&mut cluster.connect(four)).unwrap_err();
+        if error.to_string().contains("removed from the cluster") { Ok(()) } else { Err(error) }
+    });
 }
 
 #[test]
