@@ -4,7 +4,7 @@ use core::time::Duration;
 use super::*;
 use crate::{
     core::{Config, Input, Message, Output, Replica, Start},
-    peers::{Beat, Echo},
+    peers::{Beat, Echo, Peers},
     types::{
         Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Identity, Incarnation, Member,
         Membership, NodeId, Slot, StorageId, Time,
@@ -195,25 +195,34 @@ fn a_disk_is_a_peer_if_it_echoes_this_incarnation_and_is_not_in_a_foreign_group(
 }
 
 #[test]
-fn one_beat_makes_unlisted_nodes_reach_each_other_after_any_restarts() {
+fn unlisted_nodes_reach_each_other_after_any_restarts_although_only_one_sends_beats() {
     let disks = [(NodeId(1), StorageId(10)), (NodeId(2), StorageId(20))];
-    let start = |incarnation| Contacts::new(&Config::default(), Incarnation(incarnation));
-    let mut incarnations = [1, 100];
-    let mut nodes = incarnations.map(start);
+    let mut incarnation = 0;
+    let mut start = || {
+        incarnation += 1;
+        let peers = Peers::new(Incarnation(incarnation), SECOND, SECOND, at(0));
+        (Contacts::new(&Config::default(), Incarnation(incarnation)), peers)
+    };
+    let mut nodes = [start(), start()];
     for restarted in [&[][..], &[0], &[1], &[0, 1], &[]] {
-        for &node in restarted {
-            incarnations[node] += 1;
-            nodes[node] = start(incarnations[node]);
+        restarted.iter().for_each(|node| nodes[*node] = start());
+        // The first node is a former member, which the other does not monitor.
+        nodes[0].1.watch([NodeId(2)], at(0));
+        for _ in 0..2 {
+            let mut in_flight = nodes[0].1.beats(at(0)).pop().map(|(_, beat)| beat);
+            for to in [1, 0, 1, 0] {
+                let Some(beat) = in_flight else { break };
+                let (contacts, peers) = &mut nodes[to];
+                let heard = contacts.heard(disks[1 - to], beat, at(0), || false);
+                if heard.is_peer {
+                    peers.heard(disks[1 - to].0, beat, at(0));
+                }
+                in_flight = heard.echo;
+            }
+            assert_eq!(in_flight, None, "the replies must end");
         }
-        // Only the first node monitors the other, as a former member does.
-        let mut in_flight =
-            Some(Beat { incarnation: Incarnation(incarnations[0]), sent_micros: 0, echo: None });
-        for to in [1, 0, 1, 0] {
-            in_flight = in_flight.and_then(|beat| nodes[to].heard(disks[1 - to], beat, at(0), || false).echo);
-        }
-        assert_eq!(in_flight, None, "the replies must end");
-        assert!(nodes[0].is_peer(disks[1], at(0), || false), "after restarting {restarted:?}");
-        assert!(nodes[1].is_peer(disks[0], at(0), || false), "after restarting {restarted:?}");
+        assert!(nodes[0].0.is_peer(disks[1], at(0), || false), "after restarting {restarted:?}");
+        assert!(nodes[1].0.is_peer(disks[0], at(0), || false), "after restarting {restarted:?}");
     }
 }
 
