@@ -10,7 +10,9 @@ mod interface;
 pub mod interpreter;
 mod persistent;
 
-pub(crate) use self::comparison::{Contents, Digests, Visit};
+pub(crate) use self::comparison::Digests;
+#[cfg(feature = "runtime")]
+pub(crate) use self::comparison::{Contents, Visit};
 pub use self::{
     command::{ApplyCommand, Chosen},
     comparison::DigestSource,
