@@ -39,7 +39,10 @@ pub(super) fn rewrite<'a>(command: &[&'a [u8]], target: ClusterVersion) -> Vec<W
 
 /// Whether [`rewrite`] drops a stream's idempotent IDs or their limits, because `target` cannot import them.
 pub(super) fn drops_idempotency(command: &[&[u8]], target: ClusterVersion) -> bool {
-    target < ClusterVersion::V7 && rewrite(command, target) != rewrite(command, ClusterVersion::V7)
+    let is_stream_command = matches!(command, [[b'X' | b'x', ..], ..]);
+    is_stream_command
+        && target < ClusterVersion::V7
+        && rewrite(command, target) != rewrite(command, ClusterVersion::V7)
 }
 
 /// Whether a command stores a result that Redis leaves unspecified, so that the target may store another one.
