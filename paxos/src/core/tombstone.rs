@@ -26,6 +26,9 @@ pub(crate) struct Tombstone {
     promised: Ballot,
     /// The deleted logs, oldest first, and at most one per identity.
     logs: Vec<DeletedLog>,
+    /// Whether a removed replica may have acknowledged a skipped command, which its peers would not repeat.
+    #[serde(default)]
+    pub(crate) had_skips: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ use crate::{
     fence::Fence,
     identity::{Screen, Verdict},
     metrics::GroupMetrics,
+    peers,
     planted::{self, Bug},
     poison::Skip,
     recovery::Opened,
@@ -120,6 +121,9 @@ impl<C> Host<C> {
             caught("the recovered state contradicts itself", || Replica::new(config, start, now))?;
         if let Some(evidence) = evidence.restored.take() {
             replica.restore_evidence(evidence);
+        }
+        if tombstone.had_skips {
+            guard.expect_decisions();
         }
         replica.inherit(tombstone);
         replica.propose_identity(proposed);
@@ -280,7 +284,13 @@ impl<C> Host<C> {
                 cx.step(Input::Disconnected(peer));
                 parts.standby.on_disconnected(peer);
             }
-            Event::Peer(change) => cx.step(change.into()),
+            Event::Peer(change) => {
+                // A restart behind a relay breaks no connection of this node.
+                if let peers::Change::Alive(peer) = change {
+                    cx.group.guard.gate.forget(peer);
+                }
+                cx.step(change.into());
+            }
             Event::Refused(peer) => {
                 cx.group.metrics.refused_sends.increment();
                 self.refused.insert(peer);

@@ -16,6 +16,8 @@ use super::{
 use crate::{
     core::{DurableState, Tombstone},
     host::{store, unwind::lock},
+    poison,
+    snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
     storage::RecoveredGroup,
     types::{GroupId, GroupIdentity, Incarnation, Membership, Slot, WriteOp},
 };
@@ -31,7 +33,7 @@ impl Node {
     /// The incarnation for a new replica. The log may hold commands from a replica that this same process has
     /// since removed, and the new replica's proposal ids must not collide with those.
     pub(super) fn replica_incarnation(&self, group: GroupId) -> Result<Incarnation, NodeError> {
-        let removals = lock(&self.removals).get(&group).map_or(0, |removals| removals.count);
+        let removals = lock(&self.removals).get(&group).copied().unwrap_or(0);
         if removals >> REMOVAL_BITS > 0 {
             return Err(NodeError::Configuration(format!(
                 "group {group} was removed {removals} times since the node was started; restart the node to \
@@ -59,7 +61,6 @@ impl Node {
     /// [`add_group`](Self::add_group) instead creates a new group with the same id, once all its initial voters are up
     /// and empty.
     ///
-    ///
     /// Once started, the removal completes even if the future is dropped.
     ///
     /// # Errors
@@ -73,24 +74,26 @@ impl Node {
         let stored = lock(&self.recovered).remove(&group).unwrap_or_default();
         self.environment.routes.remove(group);
         let served = lock(&self.groups).remove(&group);
-        if let Some(served) = &served {
-            let mut all = lock(&self.removals);
-            let removals = all.entry(group).or_default();
-            removals.count += 1;
-            removals.had_decisions |= served.handle.0.guard.gate.has_decisions();
+        if served.is_some() {
+            *lock(&self.removals).entry(group).or_default() += 1;
         }
         let environment = self.environment.clone();
         let removal = tokio::spawn(async move {
-            let (identity, extent) = if let Some(Served { handle, ended, .. }) = served {
+            let (identity, extent, had_skips) = if let Some(Served { handle, ended, .. }) = served {
                 let _ = ended.await;
-                let identity = handle.identity();
-                let extent = handle.0.extent.get().copied();
-                environment.blocking(move || handle.0.guard.close()).await;
-                (identity, extent.ok_or_else(|| environment.stopped())?)
+                let guard = handle.0.guard.clone();
+                environment.blocking(move || guard.close()).await;
+                let extent = handle.0.extent.get().copied().ok_or_else(|| environment.stopped())?;
+                (handle.identity(), extent, handle.0.guard.gate.has_decisions())
             } else {
-                (stored_identity(&environment, group, &stored).await, stored_extent(&stored))
+                let identity = stored_identity(&environment, group, &stored).await;
+                (identity, stored_extent(&stored), may_have_stored_skips(&environment, group).await)
             };
-            delete(&environment, group, changing, |tombstone| tombstone.add(identity, extent)).await
+            let record = |tombstone: &mut Tombstone| {
+                tombstone.add(identity, extent);
+                tombstone.had_skips |= had_skips;
+            };
+            delete(&environment, group, changing, record).await
         });
         removal.await.map_err(|_| self.environment.stopped())?
     }
@@ -117,12 +120,29 @@ async fn stored_identity(
         return Membership::from_entry(&loaded.entries.first()?.1.entry)?.identity();
     }
     let snapshots = environment.snapshots.clone().filter(|_| at > Slot::ZERO)?;
-    let header = move || match snapshots.checkpoints().map(|it| it.open_checkpoint(group)) {
+    let header = environment.blocking(move || store::call(|| newest_header(&*snapshots, group))).await?;
+    header.ok()??.membership.membership.identity()
+}
+
+/// Whether a group that has not been added knows of a skipped command, or its records cannot be read.
+async fn may_have_stored_skips(environment: &Environment, group: GroupId) -> bool {
+    let Some(snapshots) = environment.snapshots.clone() else { return false };
+    let has_skips = move || {
+        let (_, skips) = poison::load(&*snapshots, group)?;
+        let header = newest_header(&*snapshots, group)?;
+        Ok(!skips.decided.is_empty() || header.is_some_and(|mut header| !header.take_skips().is_empty()))
+    };
+    !matches!(environment.blocking(move || store::call(has_skips)).await, Some(Ok(false)))
+}
+
+fn newest_header(
+    snapshots: &dyn SnapshotStore,
+    group: GroupId,
+) -> Result<Option<SnapshotHeader>, SnapshotError> {
+    match snapshots.checkpoints().map(|it| it.open_checkpoint(group)) {
         Some(Ok(Some((header, _)))) => Ok(Some(header)),
         _ => snapshots.newest(group).map(|found| found.newest),
-    };
-    let header = environment.blocking(move || store::call(header)).await?;
-    header.ok()??.membership.membership.identity()
+    }
 }
 
 async fn delete_snapshots(environment: &Environment, group: GroupId) -> Result<(), NodeError> {

@@ -68,7 +68,8 @@ pub struct Node {
     pub(super) workers: Workers,
     /// Groups that are being added or removed.
     pub(super) changes: UnfinishedGroups,
-    pub(super) removals: Mutex<BTreeMap<GroupId, Removals>>,
+    /// How many running replicas of each group have been removed since the node started.
+    pub(super) removals: Mutex<BTreeMap<GroupId, u64>>,
     pub(crate) admits_clients: OnceLock<Arc<AtomicBool>>,
     pub(super) is_down: bool,
 }
@@ -78,14 +79,6 @@ pub(super) struct Served {
     pub(super) handle: Group,
     /// Closes when the group and its background jobs have ended.
     pub(super) ended: oneshot::Receiver<Infallible>,
-}
-
-/// The running replicas of one group that have been removed since the node started.
-#[derive(Default)]
-pub(super) struct Removals {
-    pub(super) count: u64,
-    /// Whether one of them knew of a skipped command.
-    pub(super) had_decisions: bool,
 }
 
 impl Node {

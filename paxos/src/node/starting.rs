@@ -478,12 +478,7 @@ impl Node {
             let guard = Guard::open(metadata.clone(), node, reached, stored, boot_id());
             guard.map(|guard| (guard, EvidenceStore::open(metadata.clone()), RepairRecord::open(metadata)))
         };
-        let (guard, evidence, repair) =
-            self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??;
-        if lock(&self.removals).get(&group).is_some_and(|removals| removals.had_decisions) {
-            guard.expect_decisions();
-        }
-        Ok((guard, evidence, repair))
+        Ok(self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??)
     }
 
     fn log_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {

@@ -3,7 +3,7 @@
 use super::subject::{HIGHER, Subject, accept, learned, voters};
 use crate::{
     core::{DurableState, Tombstone},
-    types::{Entry, GroupIdentity, NodeId, Slot},
+    types::{Ballot, Entry, GroupIdentity, NodeId, Slot},
 };
 
 /// Each deleted log is its group's identity, if any, and its last slot.
@@ -20,6 +20,15 @@ fn a_tombstone_has_one_slot_for_each_recent_log_that_was_not_empty() {
     assert_eq!(tombstone([(Some(1), 5), (Some(1), 3), (Some(2), 0)]), tombstone([(Some(1), 5)]));
     let since = |first| tombstone((first..100).map(|identity| (Some(identity), 1)));
     assert_eq!(since(1), since(2));
+}
+
+#[test]
+fn a_tombstone_of_0_2_4_is_read() {
+    let stored = b"\xa2hpromised\xa2eround\x02dnode\x03dlogs\x81\xa2hidentity\x01dlast\x05";
+    let promised = Ballot { round: 2, node: NodeId(3) };
+    let mut expected = Tombstone::default();
+    expected.add(Some(GroupIdentity(1)), DurableState { slot: Slot(5), promised });
+    assert_eq!(ciborium::from_reader::<Tombstone, _>(&stored[..]).unwrap(), expected);
 }
 
 #[test]

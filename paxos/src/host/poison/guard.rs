@@ -415,8 +415,8 @@ impl Guard {
         }
     }
 
-    /// Makes this replica ask for the decisions that a removed one has acknowledged. Its peers see the same disk and
-    /// connection, so they would not repeat them.
+    /// Makes this replica ask for the decisions that a removed one has acknowledged. Its peers see the same disk, so
+    /// they may not repeat them.
     pub(crate) fn expect_decisions(&self) {
         if !planted::is(Bug::ReturningReplicaMissesSkip) {
             self.gate.close();

@@ -28,6 +28,8 @@ struct NetworkState {
     broken: BTreeSet<NodeId>,
     /// For these pairs, the first node reaches the second only at this address.
     particular: BTreeMap<(NodeId, NodeId), String>,
+    /// Whether a node ends without a `Disconnected` for its peers.
+    hides_crashes: bool,
     messages: u64,
     acknowledgements: Acknowledgements,
 }
@@ -61,6 +63,10 @@ impl Network {
 
     pub(crate) fn restore_links(&self) {
         lock(&self.0).cut_links.clear();
+    }
+
+    pub(crate) fn hide_crashes(&self) {
+        lock(&self.0).hides_crashes = true;
     }
 
     /// Makes the node's transport panic on every later send.
@@ -194,7 +200,7 @@ impl Transport for Port {
         let Some(node) = *lock(&self.node) else { return };
         let mut network = lock(&self.network.0);
         network.inboxes.remove(&node);
-        for inbox in network.inboxes.values() {
+        for inbox in network.inboxes.values().filter(|_| !network.hides_crashes) {
             let _ = inbox.send(Incoming::Disconnected(node));
         }
     }

@@ -49,20 +49,23 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node, after crashing it if it is running.
-    async fn restart(&mut self, id: u64, machine: impl StateMachine) {
+    /// Starts a node without the group, after crashing it if it is running.
+    async fn restart_bare(&mut self, id: u64) -> &Node {
         self.crash(id).await;
         let (disk, snapshots) =
             self.stores.entry(id).or_insert_with(|| (Disk::new(id), MemorySnapshots::new())).clone();
         let config = self.config.clone().unwrap_or_else(config);
         let node = Node::builder(disk, self.network.transport()).config(config).snapshots(snapshots);
-        let node = node.spawn().await.unwrap();
+        self.nodes.entry(id).or_insert(node.spawn().await.unwrap())
+    }
+
+    async fn restart(&mut self, id: u64, machine: impl StateMachine) {
+        let node = self.restart_bare(id).await;
         if id <= 3 {
             node.add_group(GROUP, members(1..=3), machine).await.unwrap();
         } else {
             node.join_group(GROUP, machine).await.unwrap();
         }
-        self.nodes.insert(id, node);
     }
 
     async fn restart_all<M: StateMachine>(&mut self, machine: impl Fn() -> M) {
@@ -435,6 +438,51 @@ async fn a_replica_that_was_removed_learns_of_the_skip_again() {
         cluster.restart(3, words(true)).await;
         assert_eq!(cluster.words(3).await, "first a b");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_was_removed_learns_of_the_skip_after_an_unnoticed_restart() {
+    for was_running in [false, true] {
+        let (mut cluster, command) = Cluster::poisoned().await;
+        cluster.group(1).skip(&command, false).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        cluster.network.hide_crashes();
+        if !was_running {
+            cluster.restart_bare(3).await;
+        }
+        cluster.nodes[&3].remove_group(GROUP).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        cluster.restart_bare(3).await.join_group(GROUP, words(true)).await.unwrap();
+        cluster.group(1).propose(word("c")).await.unwrap();
+        assert_eq!(cluster.words(3).await, "first a b c");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_has_lost_the_decision_in_an_unnoticed_restart_is_quarantined() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.group(1).skip(&command, false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    cluster.network.hide_crashes();
+    cluster.stores.get_mut(&3).unwrap().1 = MemorySnapshots::new();
+    cluster.restart(3, words(true)).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(cluster.group(3).halted().unwrap().contains("quarantined"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_with_a_skip_can_be_removed_and_created_again() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.group(1).skip(&command, false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    for node in cluster.nodes.values() {
+        node.remove_group(GROUP).await.unwrap();
+    }
+    cluster.restart_all(|| words(true)).await;
+    sleep(Duration::from_secs(5)).await;
+    cluster.group(1).propose(word("new")).await.unwrap();
+    assert_eq!(cluster.words(3).await, "new");
+    assert!(cluster.group(3).skipped().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -58,8 +58,6 @@ pub(crate) struct Process {
     pub(super) instances: Vec<Option<Instance>>,
     /// The number of groups that this process has removed.
     removals: u64,
-    /// Whether a removed replica knew of a skipped command.
-    had_decisions: bool,
     /// The votes on a skip that the operator has yet to take.
     pub(crate) votes: Vec<((NodeId, StorageId), skip::Request, Vote)>,
     event_loop: EventLoop,
@@ -83,7 +81,6 @@ impl Process {
             incarnation,
             instances,
             removals: 0,
-            had_decisions: false,
             votes: Vec::new(),
             event_loop,
             connected: BTreeMap::new(),
@@ -104,9 +101,6 @@ impl Process {
             }
             started => started?,
         };
-        if self.had_decisions {
-            instance.guard.expect_decisions();
-        }
         let connected = self.connected.keys().map(|peer| Event::Connected(*peer));
         let reached = self.event_loop.contacts.reached().map(|(peer, storage)| Event::Reached(peer, storage));
         let relayed = self.event_loop.relays.routes().keys().map(|peer| Event::Connected(*peer));
@@ -123,10 +117,10 @@ impl Process {
     pub(super) fn remove_group(&mut self, outside: &mut Outside<'_, '_>, group: usize) -> Check {
         let cx = &mut outside.of(group, &mut self.event_loop);
         if let Some(instance) = self.instances[group].take() {
-            cx.hardware.tombstones[group]
-                .add(instance.membership().membership.identity(), instance.replica().extent());
+            let tombstone = &mut cx.hardware.tombstones[group];
+            tombstone.add(instance.membership().membership.identity(), instance.replica().extent());
+            tombstone.had_skips |= instance.guard.gate.has_decisions();
             self.removals += 1;
-            self.had_decisions |= instance.guard.gate.has_decisions();
             instance.stop(cx, &End::Stopped("the group was removed".into()))?;
         }
         let id = cx.group.id();
