@@ -11,7 +11,7 @@ use crate::{
     types::{Slot, WriteOp},
 };
 
-/// Takes the steps of one atomic write. `fence` is the slot of the node's last fence.
+/// Takes the steps of one atomic write. `fence` is the slot of the node's pending fence.
 pub(super) fn write(behavior: &mut Behavior, node: u64, ops: &[&WriteOp], fence: Option<Slot>) {
     for (at, op) in ops.iter().enumerate() {
         let later = &ops[at + 1..];

@@ -30,7 +30,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Conformance {
     behavior: Behavior,
-    /// The slot of each node's last fence.
+    /// The slot of the fence that each node is about to write.
     fences: BTreeMap<NodeId, Slot>,
     leaders: Leaders,
     reads: Reads,
@@ -161,7 +161,12 @@ impl Conformance {
 
     /// Checks one atomic write that has become durable.
     pub(crate) fn durable(&mut self, node: NodeId, ops: &[&WriteOp]) -> Check {
-        acceptors::write(&mut self.behavior, node.0, ops, self.fences.get(&node).copied());
+        let fence = self.fences.get(&node).copied();
+        acceptors::write(&mut self.behavior, node.0, ops, fence);
+        // A later replica on this node may trim its log at the same slot.
+        if ops.iter().any(|op| matches!(op, WriteOp::Trim { upto, .. } if Some(*upto) == fence)) {
+            self.fences.remove(&node);
+        }
         self.behavior.verdict(node)
     }
 
