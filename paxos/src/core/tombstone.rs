@@ -26,7 +26,7 @@ pub(crate) struct Tombstone {
     promised: Ballot,
     /// The deleted logs, oldest first, and at most one per identity.
     logs: Vec<DeletedLog>,
-    /// Whether a removed replica may have acknowledged a skipped command, which its peers would not repeat.
+    /// Whether a removed replica may have known of a skip. The next one must then ask its peers for the decisions.
     #[serde(default)]
     pub(crate) had_skips: bool,
 }
