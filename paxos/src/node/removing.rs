@@ -61,7 +61,8 @@ impl Node {
     /// [`add_group`](Self::add_group) instead creates a new group with the same id, once all its initial voters are up
     /// and empty.
     ///
-    /// Once started, the removal completes even if the future is dropped.
+    /// Once started, the removal completes even if the future is dropped. If the group has ever skipped a command,
+    /// nothing is deleted while the disk is too full for the tombstone.
     ///
     /// # Errors
     ///
@@ -89,11 +90,11 @@ impl Node {
                 let identity = stored_identity(&environment, group, &stored).await;
                 (identity, stored_extent(&stored), may_have_stored_skips(&environment, group).await)
             };
-            let record = |tombstone: &mut Tombstone| {
-                tombstone.add(identity, extent);
-                tombstone.had_skips |= had_skips;
-            };
-            delete(&environment, group, changing, record).await
+            // Unlike a lost identity, a lost skip has no safe default, so this write must precede any deletion.
+            if had_skips {
+                tombstones::update(&environment, group, |tombstone| tombstone.had_skips = true).await?;
+            }
+            delete(&environment, group, changing, |tombstone| tombstone.add(identity, extent)).await
         });
         removal.await.map_err(|_| self.environment.stopped())?
     }

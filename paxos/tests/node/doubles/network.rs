@@ -30,6 +30,8 @@ struct NetworkState {
     particular: BTreeMap<(NodeId, NodeId), String>,
     /// Whether a node ends without a `Disconnected` for its peers.
     hides_crashes: bool,
+    /// The nodes whose beats are lost.
+    without_beats: BTreeSet<NodeId>,
     messages: u64,
     acknowledgements: Acknowledgements,
 }
@@ -62,11 +64,18 @@ impl Network {
     }
 
     pub(crate) fn restore_links(&self) {
-        lock(&self.0).cut_links.clear();
+        let mut network = lock(&self.0);
+        network.cut_links.clear();
+        network.without_beats.clear();
     }
 
     pub(crate) fn hide_crashes(&self) {
         lock(&self.0).hides_crashes = true;
+    }
+
+    /// Until [`restore_links`](Self::restore_links).
+    pub(crate) fn drop_beats_of(&self, node: u64) {
+        lock(&self.0).without_beats.insert(NodeId(node));
     }
 
     /// Makes the node's transport panic on every later send.
@@ -123,10 +132,14 @@ impl Port {
         let mut network = lock(&self.network.0);
         // A frame of kind 251 has the cluster time, and accompanies each beat.
         let is_time = message.to_bytes().get(paxos::wire::PREFIX_BYTES) == Some(&251);
-        network.messages += u64::from(!is_time && message.to_frames().iter().all(|frame| !frame.is_beat()));
+        let is_beat = is_time || message.to_frames().iter().any(|frame| frame.is_beat());
+        network.messages += u64::from(!is_beat);
         let from = lock(&self.node).ok_or(SendError::Closed)?;
         assert!(!network.broken.contains(&from), "injected transport panic");
-        if network.cut.contains(&from) || network.cut.contains(&to) || network.cut_links.contains(&(from, to))
+        if network.cut.contains(&from)
+            || network.cut.contains(&to)
+            || network.cut_links.contains(&(from, to))
+            || (is_beat && network.without_beats.contains(&from))
         {
             return Ok(());
         }

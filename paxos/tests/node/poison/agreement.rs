@@ -10,9 +10,10 @@ use paxos::{
     replay::replay,
     router::{MachineId, Router},
     sessions::{Answer, Call, Command, Sessions},
+    snapshot::{Metadata, SnapshotStore as _},
     typed::{Typed, TypedGroup, encode_command},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Words;
 use crate::{
@@ -110,6 +111,28 @@ impl Cluster {
         let poison = cluster.supervise(&[1, 2, 3], || words(false)).await;
         let [command] = <[_; 1]>::try_from(poison.suspects).unwrap();
         (cluster, command)
+    }
+
+    /// From the node's next start, its store has a snapshot and no other record.
+    async fn keep_only_a_snapshot(&mut self, node: u64) {
+        let upto = self.group(node).save_snapshot().await.unwrap();
+        let store = &mut self.stores.get_mut(&node).unwrap().1;
+        let only_snapshot = MemorySnapshots::new();
+        only_snapshot
+            .store_chunk(GROUP, upto, 0, store.read_chunk(GROUP, upto, 0, 1 << 20).unwrap())
+            .unwrap();
+        *store = only_snapshot;
+    }
+
+    /// Then proposes `c`, repairs the network, and returns the new replica's words.
+    async fn remove_restart_and_join(&mut self, node: u64) -> String {
+        self.nodes[&node].remove_group(GROUP).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        self.restart_bare(node).await.join_group(GROUP, words(true)).await.unwrap();
+        self.group(1).propose(word("c")).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        self.network.restore_links();
+        self.words(node).await
     }
 
     async fn words(&self, node: u64) -> String {
@@ -367,7 +390,7 @@ async fn an_offline_replay_stops_before_a_poison_command_until_it_is_skipped() {
 async fn a_subscriber_gets_a_poisoned_entry_only_after_the_skip() {
     let (cluster, command) = Cluster::poisoned().await;
     let mut subscription = cluster.group(2).subscribe(command.slot);
-    assert!(tokio::time::timeout(Duration::from_secs(1), subscription.next()).await.is_err());
+    assert!(timeout(Duration::from_secs(1), subscription.next()).await.is_err());
     cluster.group(1).skip(&command, false).await.unwrap();
     let entry = subscription.next().await.unwrap().remove(0);
     assert!(entry.commands.into_iter().map(|command| command.payload).eq(["a", "b"].map(word)));
@@ -447,15 +470,49 @@ async fn a_replica_that_was_removed_learns_of_the_skip_after_an_unnoticed_restar
         cluster.group(1).skip(&command, false).await.unwrap();
         sleep(Duration::from_secs(5)).await;
         cluster.network.hide_crashes();
+        cluster.network.drop_beats_of(3);
         if !was_running {
             cluster.restart_bare(3).await;
         }
-        cluster.nodes[&3].remove_group(GROUP).await.unwrap();
-        sleep(Duration::from_secs(5)).await;
-        cluster.restart_bare(3).await.join_group(GROUP, words(true)).await.unwrap();
-        cluster.group(1).propose(word("c")).await.unwrap();
-        assert_eq!(cluster.words(3).await, "first a b c");
+        assert_eq!(cluster.remove_restart_and_join(3).await, "first a b c");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_remembers_a_skip_whose_record_is_damaged_or_missing() {
+    for is_damaged in [false, true] {
+        let (mut cluster, command) = Cluster::poisoned().await;
+        cluster.group(1).skip(&command, false).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        cluster.network.hide_crashes();
+        cluster.network.drop_beats_of(3);
+        if is_damaged {
+            cluster.stores[&3]
+                .1
+                .metadata()
+                .unwrap()
+                .write_metadata(GROUP, Metadata::Skips, b"damaged")
+                .unwrap();
+        } else {
+            cluster.keep_only_a_snapshot(3).await;
+        }
+        cluster.restart_bare(3).await;
+        assert_eq!(cluster.remove_restart_and_join(3).await, "first a b c");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_while_the_tombstone_waits_for_the_disk_loses_no_skip() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.group(1).skip(&command, false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    cluster.network.hide_crashes();
+    cluster.network.drop_beats_of(3);
+    cluster.stores[&3].0.write_takes(Duration::from_hours(1));
+    timeout(Duration::from_secs(5), cluster.nodes[&3].remove_group(GROUP)).await.unwrap_err();
+    cluster.stores[&3].0.write_takes(Duration::ZERO);
+    cluster.restart_bare(3).await;
+    assert_eq!(cluster.remove_restart_and_join(3).await, "first a b c");
 }
 
 #[tokio::test(start_paused = true)]
@@ -487,16 +544,10 @@ async fn a_group_with_a_skip_can_be_removed_and_created_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_carries_the_decision() {
-    use paxos::snapshot::SnapshotStore as _;
-
     let (mut cluster, command) = Cluster::poisoned().await;
     cluster.group(1).skip(&command, false).await.unwrap();
     cluster.words(3).await;
-    let upto = cluster.group(3).save_snapshot().await.unwrap();
-    let store = &mut cluster.stores.get_mut(&3).unwrap().1;
-    let only_snapshot = MemorySnapshots::new();
-    only_snapshot.store_chunk(GROUP, upto, 0, store.read_chunk(GROUP, upto, 0, 1 << 20).unwrap()).unwrap();
-    *store = only_snapshot;
+    cluster.keep_only_a_snapshot(3).await;
     cluster.restart_all(|| words(true)).await;
     assert_eq!(cluster.words(3).await, "first a b");
 }
