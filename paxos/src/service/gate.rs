@@ -8,12 +8,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::{
     format::{Uptime, raise_after},
     published::Published,
-    versions::Versions,
+    versions::{Versions, lacking_keys},
 };
 use crate::{
     error::ProposeError,
@@ -29,6 +32,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long commands are deferred for a member that has announced no version, because it may be starting.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Makes the client retry a call, and those behind it, in order.
+pub(super) const OVERLOADED: ProposeError =
+    ProposeError::Overloaded { retry_after: Duration::from_millis(10) };
+
 #[derive(Clone)]
 pub(super) struct Gate {
     pub(super) group: Group,
@@ -38,6 +45,7 @@ pub(super) struct Gate {
     pub(super) membership: watch::Receiver<Membership>,
     pub(super) published: Arc<Published>,
     pub(super) leader: watch::Receiver<Option<Ballot>>,
+    pub(super) started: Instant,
     pub(super) own_version: u32,
     pub(super) max_command_bytes: usize,
     /// The version that an encoded command needs, or why it cannot be decoded.
@@ -127,6 +135,19 @@ impl Gate {
             return ProposeError::Invalid(versions.explain(needed));
         }
         if self.has_leader() { DEFERRED } else { self.cut_off() }
+    }
+
+    /// Why a command with an idempotency key cannot be admitted.
+    pub(super) fn refuse_keys(&self) -> Option<ProposeError> {
+        let peers = self.liveness.health();
+        if let Some(node) = lacking_keys(&peers) {
+            return Some(ProposeError::Invalid(format!(
+                "an idempotency key needs release 0.2.5 of the library on all nodes; upgrade node {node}"
+            )));
+        }
+        // A node that has just started cannot tell a peer that is down from an older one that it has yet to hear.
+        let is_starting = self.started.elapsed() < ANNOUNCEMENT_TIMEOUT;
+        (is_starting && peers.iter().any(|peer| peer.announced.is_none())).then_some(OVERLOADED)
     }
 
     /// The error of a node that lacks a leader, or the time.

@@ -3,7 +3,6 @@
 use std::{
     boxed::Box,
     cell::OnceCell,
-    format,
     future::ready,
     sync::{
         Mutex,
@@ -17,20 +16,15 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     format::{STAMP_BYTES, stamp, stamp_in},
-    gate::Gate,
+    gate::{Gate, OVERLOADED},
     idempotency::Keyed,
-    versions::lacking_keys,
 };
 use crate::{
     error::ProposeError,
     host::unwind::lock,
     planted::{self, Bug},
     sessions::{Call, Command, DEFERRED, Link, Outcomes},
-    types::NodeId,
 };
-
-/// For the calls behind one that the group has not admitted.
-const OVERLOADED: ProposeError = ProposeError::Overloaded { retry_after: Duration::from_millis(10) };
 
 pub(super) struct Intake {
     gate: Gate,
@@ -49,7 +43,7 @@ struct Batch<'a> {
     time_ms: Option<u64>,
     seeds: fastrand::Rng,
     buffer: BytesMut,
-    lacks_keys: OnceCell<Option<NodeId>>,
+    key_error: OnceCell<Option<ProposeError>>,
 }
 
 impl Intake {
@@ -96,11 +90,12 @@ impl Batch<'_> {
             (self.gate.version_of)(payload).map_err(ProposeError::Invalid)?
         };
         if Keyed::parse(payload).is_some()
-            && let Some(node) = self.lacks_keys.get_or_init(|| lacking_keys(&self.gate.liveness.health()))
+            && let Some(error) = self.key_error.get_or_init(|| self.gate.refuse_keys())
         {
-            return Err(ProposeError::Invalid(format!(
-                "an idempotency key needs release 0.2.5 of the library on all nodes; upgrade node {node}"
-            )));
+            if *error == OVERLOADED {
+                *self.refused = Some((call, OVERLOADED));
+            }
+            return Err(error.clone());
         }
         let error = match self.time_ms {
             _ if needed > self.active_version => match self.gate.refuse_version(needed) {
@@ -134,7 +129,7 @@ impl Link for Intake {
             is_checked: self.max_needed.load(Relaxed) <= active_version.min(u32::MAX - 1),
             time_ms: self.gate.time_ms(),
             seeds: fastrand::Rng::new(),
-            lacks_keys: OnceCell::new(),
+            key_error: OnceCell::new(),
             buffer: BytesMut::with_capacity(commands.iter().map(|command| command.len() + STAMP_BYTES).sum()),
         };
         let mut entries = Vec::with_capacity(commands.len());

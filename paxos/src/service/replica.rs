@@ -115,6 +115,7 @@ impl<S: Service> Replica<S> {
             liveness,
             published,
             active_version,
+            started: Instant::now(),
             own_version: S::VERSION,
             version_of: version_of::<S>,
         };

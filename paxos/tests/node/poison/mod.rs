@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// A list of words. Some of them are poison, unless the service is `fixed`.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Words {
+pub(crate) struct Words {
     words: Vec<String>,
     #[serde(skip)]
     is_fixed: bool,
