@@ -485,7 +485,9 @@ fn no_shard_is_raised_while_any_node_runs_an_older_release() {
     });
     for node in 1..=4 {
         eventually("the node enables new commands", || {
-            (cluster.status(node)?["level"] == 6).then_some(()).ok_or(String::new())
+            (cluster.status(node)?["level"] == kvstore::engine::ClusterVersion::NEWEST.0)
+                .then_some(())
+                .ok_or(String::new())
         });
     }
 }

@@ -106,7 +106,18 @@ async fn idempotency_keys_are_refused_until_all_nodes_are_upgraded() {
         cluster.start(node, "");
         cluster.wait_until_healthy();
     }
-    assert_eq!(grant().await.unwrap().unwrap(), grant().await.unwrap().unwrap());
+    // The peers learn of the last upgrade from that node's first heartbeat.
+    let first = timeout(MINUTE, async {
+        loop {
+            match grant().await {
+                Err(Error::Rejected(reason)) if reason.ends_with("upgrade node 3") => {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+                outcome => break outcome.unwrap().unwrap(),
+            }
+        }
+    });
+    assert_eq!(first.await.unwrap(), grant().await.unwrap().unwrap());
 }
 
 /// The nodes of a sharded service are each other's remote clients.
