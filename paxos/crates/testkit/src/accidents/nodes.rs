@@ -227,7 +227,7 @@ impl<'a> Nodes<'a> {
     /// Writes to every counter, unless the node stops a replica because a page is damaged.
     pub(super) fn halts_at_damaged_page(&mut self) -> bool {
         let has_halted = |nodes: &mut Self| {
-            nodes.log().contains("does not match its checksum; put the file back")
+            nodes.log().contains("does not match its checksum; unless a peer repairs it, put the file back")
                 && (nodes.has_exited() || nodes.is_stuck())
         };
         let counters = if self.is_witness(self.victim) { 0 } else { self.counters.len() };
