@@ -116,6 +116,8 @@ struct Peer {
     takes_announcements: bool,
     /// The latest metadata and clock estimate of the peer's current incarnation.
     announced: Option<(Bytes, WallClock)>,
+    /// The latest metadata of any incarnation that was not empty.
+    last_metadata: Bytes,
 }
 
 /// Bounds on the offset of a peer's wall clock from this node's monotonic clock, in microseconds.
@@ -244,6 +246,10 @@ impl Peers {
         if peer.last.is_some_and(|(last, _)| last == beat) {
             peer.takes_announcements = true;
             if let Some(Announcement { clock_millis, facts: metadata }) = announcement {
+                if !metadata.is_empty() && metadata != peer.last_metadata {
+                    // A slice would keep the whole receive buffer alive.
+                    peer.last_metadata = Bytes::copy_from_slice(&metadata);
+                }
                 let clock = WallClock::new(clock_millis, now, round_trip(beat, self.incarnation, now));
                 let before = peer.announced.take().map(|(_, before)| before);
                 peer.announced = Some((metadata, before.map_or(clock, |before| before.and_then(clock))));
@@ -272,6 +278,12 @@ impl Peers {
             Some((*node, Announcement { clock_millis: clock.millis(now), facts: metadata.clone() }))
         };
         self.watched.iter().filter_map(announced).collect()
+    }
+
+    /// What each peer announced last, even if it is silent now. Empty if it has announced nothing.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn last_metadata(&self) -> BTreeMap<NodeId, Bytes> {
+        self.watched.iter().map(|(node, peer)| (*node, peer.last_metadata.clone())).collect()
     }
 
     /// The round-trip time that `beat` completes, which bounds its own age.

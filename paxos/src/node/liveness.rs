@@ -165,6 +165,10 @@ impl Liveness {
         }
     }
 
+    pub(crate) fn last_metadata(&self) -> BTreeMap<NodeId, Bytes> {
+        lock(&self.peers).last_metadata()
+    }
+
     pub(super) fn strangers(&self) -> Vec<Stranger> {
         lock(&self.contacts).strangers(self.clock.now())
     }

@@ -16,7 +16,7 @@ use tokio::{
 use super::{
     format::{Uptime, raise_after},
     published::Published,
-    versions::{Versions, lacking_keys},
+    versions::{KeySupport, Versions},
 };
 use crate::{
     error::ProposeError,
@@ -139,15 +139,17 @@ impl Gate {
 
     /// Why a command with an idempotency key cannot be admitted.
     pub(super) fn refuse_keys(&self) -> Option<ProposeError> {
-        let peers = self.liveness.health();
-        if let Some(node) = lacking_keys(&peers) {
-            return Some(ProposeError::Invalid(format!(
+        let peers = self.liveness.last_metadata();
+        let support = KeySupport::of(self.group.node(), &self.membership.borrow(), &peers);
+        match support {
+            KeySupport::LackingOn(node) => Some(ProposeError::Invalid(format!(
                 "an idempotency key needs release 0.2.5 of the library on all nodes; upgrade node {node}"
-            )));
+            ))),
+            KeySupport::Minority => Some(self.cut_off()),
+            // A node that has just started cannot tell a peer that is down from one that it has yet to hear.
+            KeySupport::Quorum if self.started.elapsed() < ANNOUNCEMENT_TIMEOUT => Some(OVERLOADED),
+            KeySupport::Quorum | KeySupport::All => None,
         }
-        // A node that has just started cannot tell a peer that is down from an older one that it has yet to hear.
-        let is_starting = self.started.elapsed() < ANNOUNCEMENT_TIMEOUT;
-        (is_starting && peers.iter().any(|peer| peer.announced.is_none())).then_some(OVERLOADED)
     }
 
     /// The error of a node that lacks a leader, or the time.

@@ -90,10 +90,11 @@ impl Batch<'_> {
             (self.gate.version_of)(payload).map_err(ProposeError::Invalid)?
         };
         if Keyed::parse(payload).is_some()
+            && needed <= self.active_version
             && let Some(error) = self.key_error.get_or_init(|| self.gate.refuse_keys())
         {
-            if *error == OVERLOADED {
-                *self.refused = Some((call, OVERLOADED));
+            if !matches!(error, ProposeError::Invalid(_)) {
+                *self.refused = Some((call, error.clone()));
             }
             return Err(error.clone());
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     node::PeerHealth,
-    types::{Membership, NodeId},
+    types::{Member, Membership, NodeId},
 };
 
 const MAGIC: &[u8] = b"PSVC";
@@ -17,12 +17,29 @@ pub(super) fn announcement(version: u32) -> Bytes {
     [MAGIC, &version.to_le_bytes(), HAS_KEYS].concat().into()
 }
 
-/// A peer that would halt at an idempotency key. One that is down does so when it returns, until it is upgraded.
-pub(super) fn lacking_keys(peers: &[PeerHealth]) -> Option<NodeId> {
-    let is_old = |metadata: &Bytes| {
-        metadata.strip_prefix(MAGIC).is_some_and(|fields| fields.len() == size_of::<u32>())
-    };
-    Some(peers.iter().find(|peer| peer.announced.as_ref().is_some_and(is_old))?.node)
+/// Which nodes are known to support idempotency keys. Release 0.2.4 halts at one.
+pub(super) enum KeySupport {
+    LackingOn(NodeId),
+    Minority,
+    Quorum,
+    All,
+}
+
+impl KeySupport {
+    /// `peers` has the last announcements, so that a peer is not taken for upgraded because it is silent.
+    pub(super) fn of(own: NodeId, members: &Membership, peers: &BTreeMap<NodeId, Bytes>) -> Self {
+        let has_keys = |node| Some(peers.get(&node)?.strip_prefix(MAGIC)?.len() > size_of::<u32>());
+        if let Some(node) = peers.keys().find(|node| has_keys(**node) == Some(false)) {
+            return Self::LackingOn(*node);
+        }
+        let is_known = |node| {
+            node == own || has_keys(node).is_some() || members.member(node).is_some_and(Member::is_witness)
+        };
+        if members.voters().filter(|voter| is_known(*voter)).count() < members.quorum() {
+            return Self::Minority;
+        }
+        if peers.keys().copied().all(is_known) { Self::All } else { Self::Quorum }
+    }
 }
 
 /// Later releases may append fields.

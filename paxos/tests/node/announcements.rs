@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use paxos::{
     peers::Announcement,
-    service::{Handle, IdempotencyKey, Machine, Origin, Replica},
+    service::{Error, Handle, IdempotencyKey, Machine, Origin, Replica},
 };
 use tokio::time::sleep;
 
@@ -56,24 +56,50 @@ async fn restart_as_service(cluster: &mut Cluster, id: u64) -> Handle<Words> {
     replica.handle()
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_node_that_starts_waits_for_its_peers_releases_before_it_admits_an_idempotency_key() {
+/// A service in which the `old` nodes announce what release 0.2.4 does. Also returns the handle of node 1.
+async fn partly_upgraded(old: &[u64]) -> (Cluster, Handle<Words>) {
     let mut cluster = Cluster::start().await;
-    for node in 1..=3 {
+    let words = restart_as_service(&mut cluster, 1).await;
+    for node in [2, 3] {
         restart_as_service(&mut cluster, node).await;
     }
-    // The announcement of release 0.2.4.
-    cluster.nodes[&3].announce(&b"PSVC\x01\0\0\0"[..]).unwrap();
+    for node in old {
+        cluster.nodes[node].announce(&b"PSVC\x01\0\0\0"[..]).unwrap();
+    }
     sleep(Duration::from_secs(5)).await;
-    let call = |words: Handle<Words>| words.call_with_key(IdempotencyKey::new("key").unwrap(), &"a".into());
+    (cluster, words)
+}
 
-    cluster.network.cut_off(3);
-    let early = tokio::spawn(call(restart_as_service(&mut cluster, 2).await));
-    sleep(Duration::from_millis(700)).await;
-    cluster.network.reconnect(3);
-    let error = early.await.unwrap().unwrap_err();
-    assert!(error.to_string().contains("upgrade node 3"), "{error}");
+async fn call_with_key(words: Handle<Words>) -> Result<usize, Error> {
+    words.call_with_key(IdempotencyKey::new("key").unwrap(), &"a".into()).await
+}
 
+#[tokio::test(start_paused = true)]
+async fn an_idempotency_key_is_rejected_although_the_older_nodes_are_cut_off() {
+    let cases =
+        [(&[3][..], false, 3_000), (&[2, 3], false, 3_000), (&[3], true, 350), (&[2, 3], true, 3_000)];
+    for (old, restarts, millis) in cases {
+        let (mut cluster, mut words) = partly_upgraded(old).await;
+        old.iter().for_each(|node| cluster.network.cut_off(*node));
+        if restarts {
+            words = restart_as_service(&mut cluster, 1).await;
+        }
+        sleep(Duration::from_millis(millis)).await;
+        let call = tokio::spawn(call_with_key(words));
+        sleep(Duration::from_millis(millis)).await;
+        old.iter().for_each(|node| cluster.network.reconnect(*node));
+        let outcome = format!("{:?}", call.await.unwrap());
+        assert!(outcome.contains("upgrade node"), "{old:?}, restarts: {restarts}: {outcome}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idempotency_key_needs_only_a_majority_of_an_upgraded_cluster() {
+    let (mut cluster, words) = partly_upgraded(&[3]).await;
+    restart_as_service(&mut cluster, 3).await;
+    sleep(Duration::from_secs(5)).await;
     cluster.crash(3).await;
-    assert_eq!(call(restart_as_service(&mut cluster, 2).await).await.unwrap(), 1);
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(call_with_key(words).await.unwrap(), 1);
+    assert_eq!(call_with_key(restart_as_service(&mut cluster, 2).await).await.unwrap(), 1);
 }
