@@ -122,6 +122,20 @@ impl AddressBook {
         self.refresh()
     }
 
+    /// Like [`forget`](Self::forget), but the group's members stay reachable as former members. If this node joins the
+    /// group again, it must speak first: a quiesced leader does not notice a new replica in an old process.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn leave(&mut self, group: GroupId) -> bool {
+        let before = self.members.clone();
+        let has_changed = self.forget(group);
+        for (node, address) in before {
+            if !self.members.contains_key(&node) {
+                self.depart(node, address);
+            }
+        }
+        self.refresh() || has_changed
+    }
+
     /// The members of all groups, possibly including this node, with their addresses. These are the nodes
     /// that the failure detector monitors.
     pub const fn members(&self) -> &BTreeMap<NodeId, String> {

@@ -33,6 +33,11 @@ impl Nodes {
         self.unheard.contains(&node)
     }
 
+    /// The nodes that are alive or newly connected, whether or not they host this group.
+    pub(super) fn reachable(&self) -> impl Iterator<Item = NodeId> {
+        self.alive.union(&self.unheard).copied()
+    }
+
     /// Whether the node is known to be down, so that the group may quiesce without it.
     pub(super) fn is_down(&self, node: NodeId) -> bool {
         self.silent.contains(&node) && !self.is_unheard(node)

@@ -77,6 +77,7 @@ impl Replica {
             Transition::PreVote => {
                 self.transition(Transition::StepDown);
                 self.base.expire_hints();
+                self.base.wake_unknown_leader();
                 if let Some(pre_vote) = PreVote::begin(&mut self.base) {
                     let next = pre_vote.conclude(&self.base);
                     self.role = Role::PreVote(pre_vote);

@@ -29,6 +29,9 @@ pub(crate) struct Tombstone {
     /// Whether a removed replica may have known of a skip. The next one must then ask its peers for the decisions.
     #[serde(default)]
     pub(crate) had_skips: bool,
+    /// Whether an unfinished removal may have deleted the skips, but not the log that contains the skipped commands.
+    #[serde(default)]
+    pub(crate) is_log_unusable: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -51,6 +54,13 @@ impl Tombstone {
             self.logs.push(DeletedLog { identity, last });
         }
         self.logs.drain(..self.logs.len().saturating_sub(MAX_LOGS));
+    }
+
+    /// Records that the group's skips are about to be deleted.
+    #[cfg(feature = "runtime")]
+    pub(crate) const fn forget_skips(&mut self) {
+        self.had_skips = true;
+        self.is_log_unusable = true;
     }
 
     /// Prepares for a new bootstrap, which could not be distinguished from a log without an identity.
@@ -137,6 +147,10 @@ impl Base {
         self.forgotten.tombstone.logs.iter().any(|log| log.identity.is_some())
             && self.newest_membership().0 == Slot::ZERO
             && !self.is_new_bootstrap()
+    }
+
+    pub(super) const fn has_deleted_log(&self) -> bool {
+        !self.forgotten.tombstone.logs.is_empty()
     }
 
     pub(super) fn note_empty_peer(&mut self) {

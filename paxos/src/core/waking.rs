@@ -1,7 +1,9 @@
 //! Wakes a quiesced replica, and handles the driver's connectivity and liveness reports. For how a group
 //! quiesces, see [`leader::quiescence`](super::leader).
 
-use super::{Replica, io::Input, message::Message, role::Role, transition::Transition};
+use alloc::vec::Vec;
+
+use super::{Base, Replica, io::Input, message::Message, role::Role, transition::Transition};
 use crate::planted::{self, Bug};
 use crate::types::{Ballot, NodeId, Slot};
 
@@ -113,5 +115,17 @@ impl Replica {
             }
         }
         self.base.on_pre_vote(from, ballot, chosen);
+    }
+}
+
+impl Base {
+    /// Called at each election timeout. A quiesced leader does not notice that a running node has replaced its replica,
+    /// and the new one may know no member. It therefore sends every node an empty request, which only wakes a leader.
+    pub(super) fn wake_unknown_leader(&mut self) {
+        if self.has_deleted_log() && self.newest_membership().1.version == 0 && !self.is_reported_removed() {
+            for node in self.nodes.reachable().collect::<Vec<_>>() {
+                self.send(node, Message::Learn { from: Slot(1), upto: Slot::ZERO });
+            }
+        }
     }
 }

@@ -41,10 +41,7 @@ impl Changing {
             Some(Unfinished::UnderWay) => Err(NodeError::Configuration(format!(
                 "group {group} is being added or removed by another call; wait for it to finish"
             ))),
-            Some(Unfinished::HalfRemoved) if !removing => Err(NodeError::Configuration(format!(
-                "an earlier removal of group {group} did not complete, so the store may still hold part of \
-                 it; call Node::remove_group again before adding the group"
-            ))),
+            Some(Unfinished::HalfRemoved) if !removing => Err(tombstones::half_removed(group)),
             _ => {
                 all.insert(group, Unfinished::UnderWay);
                 Ok(Self { changes: changes.clone(), group, removing })

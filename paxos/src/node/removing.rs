@@ -47,8 +47,8 @@ impl Node {
     ///
     /// Its handles then report that it was removed, pending proposals fail (with a definite error where
     /// possible), and its messages are dropped. On return the removal is durable, and the group can be added
-    /// again, starting empty. A crash during removal leaves the group intact, removed, or without its
-    /// snapshots. In the last case it must be removed again before it can be added.
+    /// again, starting empty. After a crash during removal, remove the group again: it may be intact, removed,
+    /// or partly deleted, in which case adding it can fail.
     ///
     /// Other members are not notified, and see this node as unresponsive; each node removes its own replica.
     /// If this node is a voter, demote it or remove it from the membership first, or the group tolerates one failure
@@ -92,7 +92,7 @@ impl Node {
             };
             // Unlike a lost identity, a lost skip has no safe default, so this write must precede any deletion.
             if had_skips {
-                tombstones::update(&environment, group, |tombstone| tombstone.had_skips = true).await?;
+                tombstones::update(&environment, group, Tombstone::forget_skips).await?;
             }
             delete(&environment, group, changing, |tombstone| tombstone.add(identity, extent)).await
         });
@@ -173,7 +173,8 @@ async fn delete(
     // All other writes of the group are already queued ahead of this one.
     environment.storage.send(Job::Write(vec![write]));
     removed.await.map_err(|_| environment.stopped())?;
-    environment.update_peers(|book| book.forget(group));
+    tombstones::update(environment, group, |tombstone| tombstone.is_log_unusable = false).await?;
+    environment.update_peers(|book| book.leave(group));
     tracing::info!(%group, node = %environment.identity.node, "group removed");
     changing.removed();
     Ok(())

@@ -52,13 +52,23 @@ async fn read(environment: &Environment, group: GroupId) -> Result<Option<Tombst
     Ok(loaded.entries.first().and_then(|(_, stored)| ciborium::from_reader(&stored.entry.payload[..]).ok()))
 }
 
+/// The tombstone for a new replica. Fails if it does not allow one.
 pub(super) async fn load(environment: &Environment, group: GroupId) -> Result<Tombstone, NodeError> {
-    read(environment, group).await?.ok_or_else(|| {
-NodeError::Storage(StorageError::Corrupt(format!(
-"the record of an earlier removal of group {group} is damaged, so this node cannot know in which slots \
+    match read(environment, group).await? {
+        Some(tombstone) if tombstone.is_log_unusable => Err(half_removed(group)),
+        Some(tombstone) => Ok(tombstone),
+        None => Err(NodeError::Storage(StorageError::Corrupt(format!(
+            "the record of an earlier removal of group {group} is damaged, so this node cannot know in which slots \
              it has voted; move its data directory away and let the node rejoin"
-)))
-})
+        )))),
+    }
+}
+
+pub(super) fn half_removed(group: GroupId) -> NodeError {
+    NodeError::Configuration(format!(
+        "an earlier removal of group {group} did not complete, so the store may still hold part of it; call \
+         Node::remove_group again before adding the group"
+    ))
 }
 
 /// Changes the tombstone durably. A damaged one stays damaged. The caller must have reserved the group.

@@ -193,3 +193,24 @@ async fn add_again_before_the_follower_knows_the_identity(keeps_evidence: bool) 
     let list = cluster.list(leader).await;
     assert!(list.starts_with("acknowledged"), "the group holds {list:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_joins_its_only_group_again_wakes_the_quiesced_leader() {
+    for (pause, loses_first_messages) in [(Duration::ZERO, false), (LONG, false), (LONG, true)] {
+        let cluster = Cluster::start().await;
+        cluster.group(1).propose(text("a")).await.unwrap();
+        let follower = cluster.follower().await;
+        (1..=3).for_each(|peer| cluster.network.is_at(follower, peer, &format!("node-{peer}")));
+        sleep(LONG).await;
+        cluster.nodes[&follower].remove_group(GROUP).await.unwrap();
+        sleep(pause).await;
+        if loses_first_messages {
+            cluster.network.cut_off(follower);
+        }
+        cluster.nodes[&follower].join_group(GROUP, List::default()).await.unwrap();
+        sleep(LONG).await;
+        cluster.network.reconnect(follower);
+        sleep(LONG).await;
+        assert_eq!(cluster.list(follower).await, cluster.list(cluster.leader().await).await);
+    }
+}

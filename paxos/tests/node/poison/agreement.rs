@@ -516,6 +516,29 @@ async fn a_crash_while_the_tombstone_waits_for_the_disk_loses_no_skip() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_crash_at_any_write_of_a_removal_leaves_no_log_that_replays_a_skipped_command() {
+    for writes in 0..5 {
+        let (mut cluster, command) = Cluster::poisoned().await;
+        cluster.group(1).skip(&command, false).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        cluster.network.cut_off(3);
+        cluster.stores[&3].0.write_takes(Duration::from_millis(100));
+        let _ =
+            timeout(Duration::from_millis(50 + 100 * writes), cluster.nodes[&3].remove_group(GROUP)).await;
+        cluster.stores[&3].0.write_takes(Duration::ZERO);
+        match cluster.restart_bare(3).await.join_group(GROUP, words(false)).await {
+            Ok(group) => {
+                sleep(Duration::from_secs(1)).await;
+                assert_eq!(group.halted(), None, "after {writes} writes");
+            }
+            Err(error) => assert!(error.to_string().contains("remove_group again"), "{error}"),
+        }
+        cluster.network.reconnect(3);
+        assert_eq!(cluster.remove_restart_and_join(3).await, "first a b c");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_has_lost_the_decision_in_an_unnoticed_restart_is_quarantined() {
     let (mut cluster, command) = Cluster::poisoned().await;
     cluster.group(1).skip(&command, false).await.unwrap();

@@ -2,10 +2,7 @@
 
 use std::{format, vec, vec::Vec};
 
-use super::{
-    calm::{admissible_command, align},
-    recovery::becomes_healthy,
-};
+use super::{calm::align, recovery::becomes_healthy};
 use crate::{
     fence::Fence,
     host,
@@ -68,12 +65,6 @@ pub(super) fn remove_and_rejoin(sim: &mut Simulation<'_>, group: usize) -> Check
     if !sim.cluster.is_member(victim, group) {
         let address = sim.cluster.nodes[victim].hardware.address.clone();
         change(sim, group, Change::AddLearner { node, address })?;
-    }
-    // A quiesced leader does not notice that a learner has started again.
-    sim.run_until(|cluster| cluster.leader(group).is_some())?;
-    if let Some(leader) = sim.cluster.leader(group) {
-        let command = admissible_command(&mut sim.cluster)?;
-        sim.cluster.request(leader, group, Request::Write(command));
     }
     becomes_healthy(sim)
 }

@@ -127,7 +127,7 @@ impl Process {
         let removed = cx.open_store(None).map_or(Ok(()), |store| store.remove_group(id));
         removed.map_err(|error| Violation::new("host", format!("group {id} cannot be removed: {error}")))?;
         cx.hardware.disk.submit(id, PersistId(0), vec![WriteOp::RemoveGroup { group: id }], true, NEVER);
-        cx.update_book(|book| book.forget(id));
+        cx.update_book(|book| book.leave(id));
         self.sync(outside);
         Ok(())
     }
