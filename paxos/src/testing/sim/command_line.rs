@@ -173,8 +173,14 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         return Err("--trace and --shrink need one --seed".into());
     }
     let is_sweep = args.sweep.is_some() || args.schedule.is_some();
-    if !is_sweep && (args.seeds == 0 || args.from == u64::MAX) {
-        return Err(format!("no seed would run: --seeds must be at least 1, and a seed below {}", u64::MAX));
+    if !is_sweep && args.seeds == 0 {
+        return Err("no seed would run: --seeds must be at least 1".into());
+    }
+    if !is_sweep && args.from.checked_add(args.seeds).is_none() {
+        return Err(format!("every seed must be below {}; lower --seed, --from or --seeds", u64::MAX));
+    }
+    if args.sample > 1 && args.sweep.is_none() {
+        return Err("--sample needs --sweep; use --seeds to shorten a random search".into());
     }
     if args.shrink && args.mode == Mode::SafetyOnly {
         return Err(
@@ -277,7 +283,7 @@ struct Totals {
 fn simulate<W: Workload>(program: &str, args: &Arguments, workload: &W) -> ExitCode {
     let begin = Instant::now();
     let next = AtomicU64::new(args.from);
-    let end = args.from.saturating_add(args.seeds);
+    let end = args.from + args.seeds;
     let stop = AtomicBool::new(false);
     let totals = Mutex::new(Totals::default());
     thread::scope(|scope| {
@@ -386,7 +392,9 @@ mod tests {
             ("--seed", "--seed needs a value"),
             ("--seeds many", "--seeds needs a whole number"),
             ("--seeds 0", "no seed would run"),
-            ("--seed 18446744073709551615", "no seed would run"),
+            ("--seed 18446744073709551615", "every seed must be below"),
+            ("--from 18446744073709551600", "every seed must be below"),
+            ("--sample 10", "--sample needs --sweep"),
             ("--nodes 12", "--nodes is from 1 to 9"),
             ("--faults Rain", "unknown fault \"Rain\""),
             ("--shrink", "need one --seed"),
