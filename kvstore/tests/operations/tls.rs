@@ -6,10 +6,13 @@ use std::{
     path::Path,
     process::{Command, Output},
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
 
 use kvstore::net::{Certificates, Client, install_certificates};
-use kvstore_testkit::{Cluster, HOST, TIMEOUT, eventually, free_ports, has_tool, http, run, signal};
+use kvstore_testkit::{
+    Cluster, HOST, TIMEOUT, eventually, free_ports, has_tool, http, run, signal, throughout,
+};
 use paxos_transports::tcp::introduction;
 
 /// Generates certificates for nodes on [`HOST`].
@@ -230,7 +233,11 @@ fn a_node_adopts_only_as_much_of_a_new_ca_as_its_peer_accepts() {
             }
         });
         cluster.kill(2);
-        signal(cluster.pid(1), "-HUP");
+        throughout(Duration::from_millis(200), || {
+            signal(cluster.pid(1), "-HUP");
+            let alarms = cluster.status(1).expect("a status")["alarms"].to_string();
+            assert!(!alarms.contains("node 2 (Connection refused"), "the reason is lost: {alarms}");
+        });
         cluster.start_node(2);
         cluster.wait_until_it_reads(2);
     }

@@ -1,7 +1,7 @@
 //! The TLS state of a running node: certificate reloading, alarms and metrics.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     io,
     sync::{MutexGuard, PoisonError},
     time::{Duration, SystemTime},
@@ -69,7 +69,7 @@ impl Certificates {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         let mut logged = Vec::new();
         let mut refusal = None;
-        let mut objectors = BTreeSet::new();
+        let mut objectors = BTreeMap::new();
         loop {
             *self.lock_problems() = refusal.into_iter().chain(self.defect()).collect();
             let alarms = self.alarms();
@@ -91,11 +91,11 @@ impl Certificates {
     /// Adopts as much of the changed files as the peers accept. The error is the alarm for the rest.
     ///
     /// New CAs are always added, so nodes that all get a new CA at once do not wait for each other. The
-    /// `objectors` have rejected these files before, and do not consent by being down.
+    /// `objectors` have rejected these files before, with these errors, and do not consent by being down.
     async fn renew<F: Future<Output = Vec<FailedProbe>>>(
         &self,
         probe: impl Fn(Self) -> F,
-        objectors: &mut BTreeSet<NodeId>,
+        objectors: &mut BTreeMap<NodeId, String>,
     ) -> Result<(), String> {
         const UNUSED: &str = "the new TLS certificate is not in use";
         let certificates = self.clone();
@@ -107,9 +107,9 @@ impl Certificates {
         let mut outcome = Ok(());
         for (candidate, consequence) in candidates.iter().zip(["the old TLS CAs are still trusted", UNUSED]) {
             let failed = probe(candidate.clone()).await;
-            objectors.extend(failed.iter().filter(|it| it.accepts_current).map(|it| it.node));
-            let Some(FailedProbe { node, error, .. }) = failed.iter().find(|it| objectors.contains(&it.node))
-            else {
+            let objections = failed.iter().filter(|it| it.accepts_current);
+            objectors.extend(objections.map(|it| (it.node, it.error.to_string())));
+            let Some((node, error)) = failed.iter().find_map(|it| objectors.get_key_value(&it.node)) else {
                 self.adopt(candidate);
                 return outcome.inspect(|()| tracing::info!("new TLS certificates are in use"));
             };
