@@ -42,7 +42,7 @@ Runs simulated clusters under faults and checks the protocol's invariants.
 
     [--seeds N] [--from S]    run N seeds (default 100), starting at S (default 1)
     --seed S [--trace]        run one seed; --trace prints every event
-    --seed S --shrink         find a smaller run that fails in the same way as seed S
+    --seed S --shrink         find a smaller run that fails in the same way as seed S; exit with 1 if S passes
     --sweep NAME [--sample N] try faults and a death at the messages of the operations whose names start
                               with NAME, or of `all`; --sample tries only about one of N pairs of faults
     --schedule S [--trace]    run one schedule of the sweep, such as remove-2of5+leases+witness5,7:hold,9:split2+3,kill1:
@@ -62,7 +62,7 @@ Runs simulated clusters under faults and checks the protocol's invariants.
     --actions        count the steps of the specification; exit with 1 if an action never occurred
     --help           this text
 
-The last line is `N passed, M failed`; the exit code is 1 if a seed failed.";
+Except with --shrink, the last line is `N passed, M failed`; the exit code is 1 if a seed failed.";
 
 /// The number of seeds that must pass without a fault class before `--shrink` considers it necessary.
 const SHRINK_TRIES: u64 = 300;
@@ -137,7 +137,11 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         schedule: None,
         options: Options::default(),
     };
+    let mut has_seed = false;
+    let mut has_range = false;
     while let Some(word) = words.next() {
+        has_seed |= word == "--seed";
+        has_range |= word == "--seeds" || word == "--from";
         let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
         match word.as_str() {
             "--help" | "-h" => return Ok(None),
@@ -168,6 +172,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
             "--actions" => args.actions = true,
             _ => return Err(format!("unknown argument {word}")),
         }
+    }
+    if has_seed && has_range {
+        return Err("--seed selects one seed, and --from and --seeds a range; use one or the other".into());
     }
     if (args.options.trace.is_some() || args.shrink) && args.seeds != 1 {
         return Err("--trace and --shrink need one --seed".into());
@@ -394,6 +401,7 @@ mod tests {
             ("--seeds 0", "no seed would run"),
             ("--seed 18446744073709551615", "every seed must be below"),
             ("--from 18446744073709551600", "every seed must be below"),
+            ("--seed 1 --from 5", "use one or the other"),
             ("--sample 10", "--sample needs --sweep"),
             ("--nodes 12", "--nodes is from 1 to 9"),
             ("--faults Rain", "unknown fault \"Rain\""),
