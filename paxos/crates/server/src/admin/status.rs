@@ -90,7 +90,7 @@ fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl
         (replica.metrics().uncovered_voters.get() > 0).then(|| "may no longer have all entries that a node with data has missed; do not stop another node until it has caught up".into()),
         status.replica.membership.is_quorum(Member::is_witness).then(|| "has a majority of witnesses, so one lost disk can lose writes; add nodes with data".into()),
         (lacks_snapshot && !is_withheld).then(|| "has lost its snapshots, and is fetching one from another node".into()),
-        (damaged > 0).then(|| format!("has {damaged} damaged entries in its log; they are being repaired from other nodes")),
+        (damaged > 0).then(|| format!("has {damaged} damaged entries in its log; they are being repaired if another node has a copy, and otherwise need a backup")),
         undecided.map(|slot| {
             format!(
                 "is stuck: too few voters have an intact record of slot {slot}; bring the other voters back with \
