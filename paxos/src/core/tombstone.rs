@@ -7,6 +7,9 @@
 //! A group can also be created again with the same id. Forgotten votes do not bind in a group with another identity,
 //! nor in a bootstrap for which *all* initial voters have empty logs. A deleted log without an identity could belong to any
 //! group, so it binds until such a bootstrap, and is then dropped.
+//!
+//! The old group may survive on nodes that are not initial voters. A replica that has stopped being bound must never
+//! return to it, so a new bootstrap *supersedes* the deleted logs, and `crate::identity` treats their groups as foreign.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -29,9 +32,12 @@ pub(crate) struct Tombstone {
     /// Whether a removed replica may have known of a skip. The next one must then ask its peers for the decisions.
     #[serde(default)]
     pub(crate) had_skips: bool,
-    /// Whether an unfinished removal may have deleted the skips, but not the log that contains the skipped commands.
+    /// Whether a removal is unfinished. The log may then be left without its snapshots and skips.
     #[serde(default)]
     pub(crate) is_log_unusable: bool,
+    /// Whether the present replica has found all its initial voters empty.
+    #[serde(default)]
+    is_superseded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -44,6 +50,7 @@ impl Tombstone {
     /// Records the deletion of a log that held `held`.
     pub(crate) fn add(&mut self, identity: Option<GroupIdentity>, held: DurableState) {
         self.promised = self.promised.max(held.promised);
+        self.is_superseded = false;
         let identity = identity.map(|identity| identity.0);
         let last = self
             .logs
@@ -70,6 +77,10 @@ impl Tombstone {
 
     fn has_unidentified(&self) -> bool {
         self.logs.iter().any(|log| log.identity.is_none())
+    }
+
+    fn has_identified(&self) -> bool {
+        self.logs.iter().any(|log| log.identity.is_some())
     }
 
     fn last(&self, matches: impl Fn(u64) -> bool) -> Slot {
@@ -105,10 +116,29 @@ impl Replica {
     /// Returns the tombstone if it has changed. The driver must store it before any later write of this replica.
     pub(crate) fn revise_tombstone(&mut self) -> Option<Tombstone> {
         let base = &mut self.base;
-        (base.awaits_empty_logs() && base.is_new_bootstrap()).then(|| {
-            base.forgotten.tombstone.drop_unidentified();
-            base.forgotten.tombstone.clone()
-        })
+        let drops = base.awaits_empty_logs() && base.is_new_bootstrap();
+        let supersedes = base.supersedes_deleted_logs() && !base.forgotten.tombstone.is_superseded;
+        let tombstone = &mut base.forgotten.tombstone;
+        if drops {
+            tombstone.drop_unidentified();
+        }
+        tombstone.is_superseded |= supersedes;
+        (drops || supersedes).then(|| tombstone.clone())
+    }
+
+    /// Whether this replica belongs to a new bootstrap that has no identity yet, and follows a group that had one.
+    pub(crate) fn supersedes_deleted_logs(&self) -> bool {
+        self.base.supersedes_deleted_logs()
+    }
+
+    /// Whether this node has deleted a log of the group with this identity.
+    pub(crate) fn has_deleted(&self, identity: GroupIdentity) -> bool {
+        self.base.forgotten.tombstone.logs.iter().any(|log| log.identity == Some(identity.0))
+    }
+
+    /// Whether this replica does not know yet if it is returning to a group or belongs to a new one.
+    pub(crate) fn awaits_identity(&self) -> bool {
+        self.base.awaits_identity()
     }
 
     /// An upper bound on what this replica has promised and accepted.
@@ -144,9 +174,13 @@ impl Base {
 
     /// Whether the [forgotten state](Self::forgotten_state) is unknown until a peer has sent its membership.
     pub(super) fn awaits_identity(&self) -> bool {
-        self.forgotten.tombstone.logs.iter().any(|log| log.identity.is_some())
+        self.forgotten.tombstone.has_identified()
             && self.newest_membership().0 == Slot::ZERO
             && !self.is_new_bootstrap()
+    }
+
+    fn supersedes_deleted_logs(&self) -> bool {
+        self.forgotten.tombstone.has_identified() && self.is_new_bootstrap()
     }
 
     pub(super) const fn has_deleted_log(&self) -> bool {
@@ -182,6 +216,8 @@ impl Base {
     fn is_new_bootstrap(&self) -> bool {
         let (at, initial) = self.newest_membership();
         let is_empty = |voter| voter == self.identity.node || self.forgotten.empty_logs.contains(&voter);
-        at == Slot::ZERO && initial.version > 0 && initial.voters().all(is_empty)
+        at == Slot::ZERO
+            && initial.version > 0
+            && (self.forgotten.tombstone.is_superseded || initial.voters().all(is_empty))
     }
 }

@@ -30,6 +30,9 @@
 //! says so. A majority of empty nodes that can reach no member with data is indistinguishable from a new cluster,
 //! and bootstraps one, with a new identity.
 //!
+//! A node that has removed the group knows its identity. Its next replica stores no entry until a peer has presented
+//! an identity, or all initial voters have reported empty logs. In the second case, the removed group is foreign.
+//!
 //! These cases are not covered:
 //!
 //! - A group has no identity for up to one election timeout after its first election, and never without

@@ -98,7 +98,7 @@ impl Screen {
         }
         let mut verdict = Verdict::Deliver;
         if let Message::Members { at, membership } | Message::NotAdmitted { at, membership } = message {
-            match self.origin_of(own, *at, membership) {
+            match self.origin_of(replica, *at, membership) {
                 Some(Origin::Foreign) => {
                     insert_bounded(&mut self.presented, node, (storage, Origin::Foreign));
                     return Verdict::Report(Sighting { node, storage, foreign: Some(membership.clone()) });
@@ -110,7 +110,9 @@ impl Screen {
             if *at == Slot::ZERO && !is_new(own) {
                 verdict = Verdict::Answer;
             }
-        } else if has_authority(message) && !self.is_trusted(own, node, storage) {
+        } else if (has_authority(message) && !self.is_trusted(own, node, storage))
+            || (is_new(own) && self.could_mix_groups(replica, (node, storage), message))
+        {
             return Verdict::Drop;
         }
         if is_new(own) && !self.may_elect(replica, now, node, message) { Verdict::Drop } else { verdict }
@@ -133,10 +135,14 @@ impl Screen {
 
     /// Whether a peer's membership, chosen at `at`, comes from this group's bootstrap. `None` if it is too
     /// old to show that.
-    fn origin_of(&self, own: &ChosenMembership, at: Slot, theirs: &Membership) -> Option<Origin> {
+    fn origin_of(&self, replica: &Replica, at: Slot, theirs: &Membership) -> Option<Origin> {
         if planted::is(Bug::IdentityNotChecked) {
             return Some(Origin::Same);
         }
+        if replica.supersedes_deleted_logs() && theirs.identity().is_some_and(|it| replica.has_deleted(it)) {
+            return Some(Origin::Foreign);
+        }
+        let own = replica.chosen_membership();
         let chosen = own.membership.identity();
         match (chosen.or(self.adopted), theirs.identity()) {
             (Some(ours), Some(theirs)) => Some(if ours == theirs { Origin::Same } else { Origin::Foreign }),
@@ -167,6 +173,22 @@ impl Screen {
             _ if own.membership.version == 0 => self.adopted.is_none(),
             _ => own.membership.lists(node, storage),
         }
+    }
+
+    /// Whether `message` could leave a new replica with entries of both a removed group and a new bootstrap.
+    fn could_mix_groups(&self, replica: &Replica, sender: (NodeId, StorageId), message: &Message) -> bool {
+        let (node, storage) = sender;
+        if replica.supersedes_deleted_logs() {
+            // Only the initial voters are known to have been empty.
+            let is_voter = replica.chosen_membership().membership.voters().any(|voter| voter == node);
+            return !is_voter && self.presented.get(&node) != Some(&(storage, Origin::Same));
+        }
+        let has_entries = match message {
+            Message::Accept { .. } => true,
+            Message::Learned { entries, .. } => !entries.is_empty(),
+            _ => false,
+        };
+        has_entries && replica.awaits_identity()
     }
 
     /// Whether a new replica may act on `message` as far as elections are concerned. A pre-vote needs both a

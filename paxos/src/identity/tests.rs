@@ -3,11 +3,11 @@ use core::time::Duration;
 
 use super::*;
 use crate::{
-    core::{Config, Input, Message, Output, Replica, Start},
+    core::{Config, DurableState, Input, Message, Output, Replica, Start, Tombstone},
     peers::{Beat, Echo, Peers},
     types::{
-        Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Identity, Incarnation, Member,
-        Membership, NodeId, Slot, StorageId, Time,
+        Accepted, Ballot, ChosenMembership, Entry, GroupId, GroupIdentity, HardState, Identity, Incarnation,
+        Member, Membership, NodeId, Slot, StorageId, Time,
     },
 };
 
@@ -60,6 +60,16 @@ impl Node {
         node
     }
 
+    /// An empty initial member that has removed the group with the identity 7, and has reached node 4 too.
+    fn after_removal() -> Self {
+        let mut node = Self::empty(false);
+        let mut tombstone = Tombstone::default();
+        tombstone.add(Some(GroupIdentity(7)), DurableState { slot: Slot(5), promised: Ballot::ZERO });
+        node.1.inherit(tombstone);
+        node.0.on_reached(&node.1, NodeId(4), StorageId(40));
+        node
+    }
+
     fn receive(&mut self, (from, disk): (u64, u64), message: Message) -> Verdict {
         let from = NodeId(from);
         let storage = StorageId(disk);
@@ -96,6 +106,39 @@ impl Node {
             self.receive((2, 20), Message::CanvassReply { ballot, granted: true, highest: ballot, chosen });
         (request == Verdict::Deliver, grant == Verdict::Deliver)
     }
+}
+
+#[test]
+fn after_a_removal_no_entry_is_stored_until_the_group_is_known() {
+    let ballot = Ballot { round: 1, node: NodeId(1) };
+    let first = Slot(1);
+    let chosen = Slot::ZERO;
+    let accept = Message::Accept { ballot, first, entries: vec![Entry::NOOP], start: first, chosen };
+    let entries = vec![Accepted { ballot, entry: Entry::NOOP }];
+    for message in [accept, Message::Learned { from: first, entries, chosen: first }] {
+        let mut node = Node::after_removal();
+        assert!(node.obeys((1, 10)));
+        assert_eq!(node.receive((1, 10), message.clone()), Verdict::Drop);
+        assert!(!node.calls_foreign((1, 10), 4, members([10, 20, 30], Some(7))));
+        assert_eq!(node.receive((1, 10), message), Verdict::Deliver);
+    }
+}
+
+#[test]
+fn a_removed_group_is_foreign_once_all_initial_voters_are_empty() {
+    let bootstrapping = || {
+        let mut node = Node::after_removal();
+        node.hears_commit_index((1, 10), 0);
+        node.hears_commit_index((2, 20), 0);
+        node
+    };
+    let mut node = bootstrapping();
+    assert!(node.obeys((1, 10)) && !node.obeys((4, 40)));
+    assert!(node.calls_foreign((4, 40), 4, members([10, 20, 30], Some(7))) && !node.obeys((4, 40)));
+    assert!(!node.calls_foreign((1, 10), 2, members([10, 20, 30], Some(8))));
+
+    let mut node = bootstrapping();
+    assert!(!node.calls_foreign((4, 40), 0, members([0; 3], None)) && node.obeys((4, 40)));
 }
 
 #[test]

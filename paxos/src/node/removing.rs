@@ -29,6 +29,9 @@ const REMOVAL_BITS: u32 = 16;
 /// however, that write needs the snapshots' space.
 const MAX_TOMBSTONE_WAIT: Duration = Duration::from_secs(1);
 
+/// A removal whose disk or state machine hangs delays a shutdown by this much.
+const MAX_SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
+
 impl Node {
     /// The incarnation for a new replica. The log may hold commands from a replica that this same process has
     /// since removed, and the new replica's proposal ids must not collide with those.
@@ -48,7 +51,7 @@ impl Node {
     /// Its handles then report that it was removed, pending proposals fail (with a definite error where
     /// possible), and its messages are dropped. On return the removal is durable, and the group can be added
     /// again, starting empty. After a crash during removal, remove the group again: it may be intact, removed,
-    /// or partly deleted, in which case adding it can fail.
+    /// or partly deleted, in which case adding it fails.
     ///
     /// Other members are not notified, and see this node as unresponsive; each node removes its own replica.
     /// If this node is a voter, demote it or remove it from the membership first, or the group tolerates one failure
@@ -59,9 +62,10 @@ impl Node {
     /// fork the log. Return with [`join_group`](Self::join_group).
     ///
     /// [`add_group`](Self::add_group) instead creates a new group with the same id, once all its initial voters are up
-    /// and empty.
+    /// and empty. **With this node as the only initial voter, it always does,** even if the old group has grown and is
+    /// still running on other nodes. The two groups then reject each other as [strangers](Self::strangers).
     ///
-    /// Once started, the removal completes even if the future is dropped. If the group has ever skipped a command,
+    /// Once started, the removal completes even if the future is dropped, and [`shutdown`](Self::shutdown) waits for it. If the group has ever skipped a command,
     /// nothing is deleted while the disk is too full for the tombstone.
     ///
     /// # Errors
@@ -79,7 +83,7 @@ impl Node {
             *lock(&self.removals).entry(group).or_default() += 1;
         }
         let environment = self.environment.clone();
-        let removal = tokio::spawn(async move {
+        let removal = async move {
             let (identity, extent, had_skips) = if let Some(Served { handle, ended, .. }) = served {
                 let _ = ended.await;
                 let guard = handle.0.guard.clone();
@@ -94,9 +98,33 @@ impl Node {
             if had_skips {
                 tombstones::update(&environment, group, Tombstone::forget_skips).await?;
             }
-            delete(&environment, group, changing, |tombstone| tombstone.add(identity, extent)).await
-        });
-        removal.await.map_err(|_| self.environment.stopped())?
+            let record = |tombstone: &mut Tombstone| {
+                tombstone.add(identity, extent);
+                tombstone.is_log_unusable |= extent.slot > Slot::ZERO;
+            };
+            delete(&environment, group, changing, record).await
+        };
+        let (done, removed) = oneshot::channel();
+        {
+            let mut tasks = lock(&self.removal_tasks);
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(async move { drop(done.send(removal.await)) });
+        }
+        removed.await.map_err(|_| self.environment.stopped())?
+    }
+
+    /// Waits for the removals whose futures were dropped.
+    pub(super) async fn finish_removals(&self) -> Result<(), NodeError> {
+        let mut tasks = std::mem::take(&mut *lock(&self.removal_tasks));
+        let all = async { while tasks.join_next().await.is_some() {} };
+        if timeout(MAX_SHUTDOWN_WAIT, all).await.is_ok() {
+            return Ok(());
+        }
+        tasks.shutdown().await;
+        Err(NodeError::Stopped(format!(
+            "the removal of a group did not complete within {MAX_SHUTDOWN_WAIT:?}; call Node::remove_group again after \
+             the restart"
+        )))
     }
 }
 
@@ -173,7 +201,7 @@ async fn delete(
     // All other writes of the group are already queued ahead of this one.
     environment.storage.send(Job::Write(vec![write]));
     removed.await.map_err(|_| environment.stopped())?;
-    tombstones::update(environment, group, |tombstone| tombstone.is_log_unusable = false).await?;
+    tombstones::end_removal(environment, group).await?;
     environment.update_peers(|book| book.leave(group));
     tracing::info!(%group, node = %environment.identity.node, "group removed");
     changing.removed();

@@ -70,6 +70,8 @@ pub struct Node {
     pub(super) changes: UnfinishedGroups,
     /// How many running replicas of each group have been removed since the node started.
     pub(super) removals: Mutex<BTreeMap<GroupId, u64>>,
+    /// Removals outlast the futures that began them.
+    pub(super) removal_tasks: Opaque<Mutex<JoinSet<()>>>,
     pub(crate) admits_clients: OnceLock<Arc<AtomicBool>>,
     pub(super) is_down: bool,
 }
@@ -244,7 +246,7 @@ impl Node {
     ///
     /// It transfers leadership to other nodes (for at most [`Config::max_hand_over`](super::Config::max_hand_over)), stops accepting
     /// proposals, answers pending requests, and closes the transport and then the store. When it returns, the
-    /// store can be opened again.
+    /// store can be opened again. A [removal](Self::remove_group) that is under way has 10 s to complete.
     ///
     /// It does not wait for a state machine that has [stalled](PoisonState::Stalled), and returns an error
     /// instead. End the process with [`std::process::exit`] then: dropping a tokio runtime would wait for the
@@ -252,6 +254,7 @@ impl Node {
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.transfer_leaderships().await;
         self.save_final_checkpoints().await;
+        let removed = self.finish_removals().await;
         self.stop_tasks();
         let groups = std::mem::take(&mut *lock(&self.groups));
         for Served { handle, ended, .. } in groups.into_values() {
@@ -270,7 +273,8 @@ impl Node {
         let closed = self.environment.storage.close().await;
         tracing::info!(node = %self.environment.identity.node, "node stopped");
         self.environment.halt.check()?;
-        Ok(closed?)
+        closed?;
+        removed
     }
 
     /// Aborts the background tasks and asks the groups to stop.

@@ -247,6 +247,7 @@ impl Node {
             groups: Opaque::new(Mutex::default()),
             changes: UnfinishedGroups::default(),
             removals: Mutex::default(),
+            removal_tasks: Opaque::new(Mutex::default()),
             admits_clients: OnceLock::new(),
             is_down: false,
         })
@@ -270,6 +271,7 @@ impl Node {
     /// aside. The call fails if:
     ///
     /// - the group has already been added, or `membership` has no voter;
+    /// - a [removal](Self::remove_group) of the group was interrupted;
     /// - there is a gap between the newest intact snapshot and the log, and the node has no peer to fetch a
     ///   snapshot from or no snapshot store. A machine's own persisted state cannot close the gap, because
     ///   only the snapshot and the log record the membership and which commands have been applied;
@@ -325,7 +327,7 @@ impl Node {
         machine: Box<dyn AnyMachine>,
     ) -> Compiled<'_, Result<Group, NodeError>> {
         Box::pin(async move {
-            let (_changing, recovered) = self.reserve_group(group)?;
+            let (_changing, recovered) = self.reserve_group(group).await?;
             let own = Provenance::new(self.environment.identity, group);
             let log = LogState::of(&recovered);
             let began = Instant::now();
@@ -349,14 +351,16 @@ impl Node {
     }
 
     /// Prevents other calls from adding or removing the group, and returns its recovered state.
-    fn reserve_group(&self, group: GroupId) -> Result<(Changing, Arc<RecoveredGroup>), NodeError> {
+    async fn reserve_group(&self, group: GroupId) -> Result<(Changing, Arc<RecoveredGroup>), NodeError> {
         self.environment.halt.check()?;
         let changing = Changing::begin(&self.changes, group, false)?;
         if lock(&self.groups).contains_key(&group) {
             let why = format!("group {group} was added already; use Node::group for its handle");
             return Err(NodeError::Configuration(why));
         }
-        Ok((changing, lock(&self.recovered).get(&group).cloned().unwrap_or_default()))
+        let recovered = lock(&self.recovered).get(&group).cloned().unwrap_or_default();
+        tombstones::check_removal(&self.environment, group, !LogState::of(&recovered).is_empty).await?;
+        Ok((changing, recovered))
     }
 
     /// Runs `prepare` with the snapshot store and the machine, on a thread where it may block.
@@ -484,10 +488,12 @@ impl Node {
     fn log_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {
         let node = self.environment.identity.node;
         if let (Some(first), Some(last)) = (damaged.first(), damaged.last()) {
-            tracing::error!(
-                %group, %node, slots = damaged.len(), %first, %last,
-                "the log is damaged; repairing it from peers"
-            );
+            let remedy = if self.is_alone(&in_force.membership) {
+                "no peer can repair it, so restore its files or a backup unless a snapshot covers these slots"
+            } else {
+                "repairing it from peers"
+            };
+            tracing::error!(%group, %node, slots = damaged.len(), %first, %last, "the log is damaged; {remedy}");
         }
         if in_force.at > Slot::ZERO && in_force.membership.version == 0 {
             tracing::error!(

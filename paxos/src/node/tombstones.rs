@@ -52,16 +52,30 @@ async fn read(environment: &Environment, group: GroupId) -> Result<Option<Tombst
     Ok(loaded.entries.first().and_then(|(_, stored)| ciborium::from_reader(&stored.entry.payload[..]).ok()))
 }
 
-/// The tombstone for a new replica. Fails if it does not allow one.
+/// Fails if a removal has left a log behind. The log is deleted last, so without one the removal is complete.
+pub(super) async fn check_removal(
+    environment: &Environment,
+    group: GroupId,
+    has_log: bool,
+) -> Result<(), NodeError> {
+    match load(environment, group).await?.is_log_unusable {
+        true if has_log => Err(half_removed(group)),
+        true => end_removal(environment, group).await,
+        false => Ok(()),
+    }
+}
+
+pub(super) async fn end_removal(environment: &Environment, group: GroupId) -> Result<(), NodeError> {
+    update(environment, group, |tombstone| tombstone.is_log_unusable = false).await
+}
+
 pub(super) async fn load(environment: &Environment, group: GroupId) -> Result<Tombstone, NodeError> {
-    match read(environment, group).await? {
-        Some(tombstone) if tombstone.is_log_unusable => Err(half_removed(group)),
-        Some(tombstone) => Ok(tombstone),
-        None => Err(NodeError::Storage(StorageError::Corrupt(format!(
+    read(environment, group).await?.ok_or_else(|| {
+        NodeError::Storage(StorageError::Corrupt(format!(
             "the record of an earlier removal of group {group} is damaged, so this node cannot know in which slots \
              it has voted; move its data directory away and let the node rejoin"
-        )))),
-    }
+        )))
+    })
 }
 
 pub(super) fn half_removed(group: GroupId) -> NodeError {

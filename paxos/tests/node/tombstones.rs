@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use paxos::{Change, GroupId, NodeId, Slot, snapshot::SnapshotStore};
+use paxos::{Change, GroupId, Node, NodeId, Slot, snapshot::SnapshotStore};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     cluster::{Cluster, GROUP, alone, config, members, text},
-    doubles::Disk,
+    doubles::{Disk, Network},
     list::List,
 };
 
@@ -19,6 +19,27 @@ impl Cluster {
     async fn restart_bare(&mut self, node: u64) {
         self.crash(node).await;
         self.nodes.insert(node, self.spawn_node(node).await.unwrap());
+    }
+
+    /// A group that node 1 has bootstrapped alone, and that `leader` leads after it has grown to three voters.
+    async fn grown(leader: u64) -> Self {
+        let mut cluster = Self::start().await;
+        for node in 1..=3 {
+            cluster.disks.insert(node, Disk::new(node));
+            cluster.restart_bare(node).await;
+        }
+        let group = cluster.nodes[&1].add_group(GROUP, members([1]), List::default()).await.unwrap();
+        group.propose(text("old")).await.unwrap();
+        for node in 2..=3 {
+            cluster.nodes[&node].join_group(GROUP, List::default()).await.unwrap();
+            cluster
+                .change(1, Change::AddLearner { node: NodeId(node), address: format!("node-{node}") })
+                .await;
+            group.promote(NodeId(node), LONG).await.unwrap();
+        }
+        group.transfer_leadership(NodeId(leader)).await.unwrap();
+        sleep(LONG).await;
+        cluster
     }
 
     /// A group whose log is longer than what a leader would fill with no-ops, and which all nodes then remove: while it
@@ -212,5 +233,76 @@ async fn a_node_that_joins_its_only_group_again_wakes_the_quiesced_leader() {
         cluster.network.reconnect(follower);
         sleep(LONG).await;
         assert_eq!(cluster.list(follower).await, cluster.list(cluster.leader().await).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_initial_voter_does_not_mix_its_new_group_with_the_old_one() {
+    for leader in [1, 2] {
+        for heals_after in [0, 150, 250, 350, 450, 550].map(Duration::from_millis) {
+            let cluster = Cluster::grown(leader).await;
+            let old = cluster.group(2);
+            cluster.network.cut_off(1);
+            cluster.nodes[&1].remove_group(GROUP).await.unwrap();
+            cluster.disks[&1].write_takes(Duration::from_millis(100));
+            let new = cluster.nodes[&1].add_group(GROUP, members([1]), List::default()).await.unwrap();
+            let written = new.propose(text("new"));
+            sleep(heals_after).await;
+            cluster.network.reconnect(1);
+            old.propose_within(text("er"), LONG).await.unwrap();
+            written.await.unwrap();
+            sleep(LONG).await;
+            assert_eq!(new.halted(), None);
+            assert_ne!(new.identity(), old.identity());
+            assert_eq!([cluster.list(1).await, cluster.list(3).await], ["new", "old er"]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_crash_at_any_write_of_a_removal_the_group_serves_or_is_refused() {
+    let mut refusals = 0;
+    for writes in 0..5 {
+        let disk = Disk::new(1);
+        let (node, group) = alone(config(), &disk).await;
+        for _ in 0..3 {
+            group.propose(text("a")).await.unwrap();
+        }
+        disk.write_takes(Duration::from_millis(100));
+        let _ = timeout(Duration::from_millis(50 + 100 * writes), node.remove_group(GROUP)).await;
+        drop((node, group));
+        disk.write_takes(Duration::ZERO);
+        let node = Node::spawn(config(), disk.clone(), Network::default().transport()).await.unwrap();
+        let has_log = node.stored_groups() == [GROUP];
+        match node.add_group(GROUP, members([1]), List::default()).await {
+            Ok(group) => drop(group.propose_within(text("b"), LONG).await.unwrap()),
+            Err(error) => {
+                assert!(has_log && error.to_string().contains("remove_group again"), "{error}");
+                node.remove_group(GROUP).await.unwrap();
+                refusals += 1;
+            }
+        }
+        node.shutdown().await.unwrap();
+        alone(config(), &disk).await.1.propose_within(text("c"), LONG).await.unwrap();
+    }
+    assert!(refusals > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_completes_a_dropped_removal_or_reports_it() {
+    for write_takes in [Duration::from_millis(100), LONG] {
+        let disk = Disk::new(1);
+        let (node, group) = alone(config(), &disk).await;
+        group.propose(text("a")).await.unwrap();
+        disk.write_takes(write_takes);
+        timeout(Duration::from_millis(1), node.remove_group(GROUP)).await.unwrap_err();
+        let stopped = node.shutdown().await;
+        if write_takes == LONG {
+            assert!(stopped.unwrap_err().to_string().contains("remove_group again"));
+            continue;
+        }
+        stopped.unwrap();
+        let node = Node::spawn(config(), disk, Network::default().transport()).await.unwrap();
+        assert_eq!(node.stored_groups(), []);
     }
 }

@@ -65,3 +65,26 @@ fn empty_peers_prove_no_new_bootstrap_once_an_entry_or_a_membership_appears() {
     node.hear(2, learned(1, voters(2, &[1, 2, 3]).to_entry()));
     assert!(node.replica.abstains());
 }
+
+#[test]
+fn a_new_bootstrap_supersedes_the_deleted_logs_until_the_next_removal() {
+    let mut node = with_empty_peers(Some(1));
+    let mut stored = node.replica.revise_tombstone().unwrap();
+    assert_eq!(node.replica.revise_tombstone(), None);
+
+    let mut restarted = Subject::new();
+    restarted.replica.inherit(stored.clone());
+    assert!(restarted.replica.supersedes_deleted_logs() && !restarted.replica.abstains());
+
+    stored.add(None, DurableState::default());
+    assert_eq!(stored, tombstone([(Some(1), 5)]));
+    assert!(!with_empty_peers(None).replica.supersedes_deleted_logs());
+}
+
+#[test]
+fn a_log_without_an_identity_stays_in_the_tombstone_of_a_replica_with_entries() {
+    let mut node = with_empty_peers(Some(1));
+    node.replica.inherit(tombstone([(Some(1), 5), (None, 3)]));
+    node.hear(2, accept(1, Entry::NOOP, 0));
+    assert!(node.replica.revise_tombstone().is_some() && node.replica.abstains());
+}

@@ -69,7 +69,7 @@ impl Node {
         machine: Box<dyn AnyMachine>,
     ) -> Compiled<'_, Result<Group, NodeError>> {
         Box::pin(async move {
-            let (_changing, recovered) = self.reserve_group(group)?;
+            let (_changing, recovered) = self.reserve_group(group).await?;
             if !LogState::of(&recovered).is_empty {
                 return Err(NodeError::Configuration(format!(
                     "group {group} cannot be bootstrapped: this node already has a log for it. Restart it with \

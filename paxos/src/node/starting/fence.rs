@@ -47,7 +47,7 @@ impl Node {
 
     /// Starts the log of `group` at `fence`, unless the node has one. The group must be joined next.
     pub(crate) async fn fence_group(&self, group: GroupId, fence: Fence) -> Result<(), NodeError> {
-        let (_changing, recovered) = self.reserve_group(group)?;
+        let (_changing, recovered) = self.reserve_group(group).await?;
         if !LogState::of(&recovered).is_empty {
             return Ok(());
         }
