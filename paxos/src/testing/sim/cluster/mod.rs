@@ -157,8 +157,9 @@ impl<'w> Cluster<'w> {
     pub(super) fn hang_up(&mut self, from: usize, to: usize) {
         if from != to && self.world.has(Fault::Hangup) && self.world.random.chance(700) {
             let at = self.world.within(5 * MS);
-            for group in 0..self.groups.len() {
-                self.notify_at(at, to, group, host::Event::Disconnected(self.nodes[from].id()));
+            let peer = self.nodes[from].id();
+            if let Some(process) = &mut self.nodes[to].process {
+                process.disconnect_at(at, peer);
             }
         }
     }

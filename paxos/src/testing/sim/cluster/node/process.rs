@@ -61,6 +61,8 @@ pub(crate) struct Process {
     /// The votes on a skip that the operator has yet to take.
     pub(crate) votes: Vec<((NodeId, StorageId), skip::Request, Vote)>,
     event_loop: EventLoop,
+    /// When the groups are notified of the last broken connection to each peer.
+    disconnections: BTreeMap<NodeId, u64>,
     /// The connected peers, each with its incarnation.
     connected: BTreeMap<NodeId, Incarnation>,
 }
@@ -84,6 +86,7 @@ impl Process {
             votes: Vec::new(),
             event_loop,
             connected: BTreeMap::new(),
+            disconnections: BTreeMap::new(),
         };
         for group in 0..outside.groups.len() {
             if outside.hardware.startup[group] != Startup::Omit {
@@ -409,13 +412,28 @@ impl Process {
     /// Replaces the set of connected peers, and notifies the groups of new connections.
     pub(crate) fn connect(&mut self, world: &mut World<'_>, reachable: BTreeMap<NodeId, Incarnation>) {
         for (peer, incarnation) in &reachable {
-            if self.connected.get(peer) != Some(incarnation) {
-                for group in 0..self.instances.len() {
-                    self.push(world, group, Item::Event(Event::Connected(*peer)));
+            if self.connected.get(peer) == Some(incarnation) {
+                continue;
+            }
+            // A transport reports the end of a connection before the next one.
+            let pending = self.disconnections.get(peer).copied().filter(|at| *at >= world.now);
+            for group in 0..self.instances.len() {
+                match pending {
+                    Some(at) => self.push_at(at + 1, group, Event::Connected(*peer)),
+                    None => self.push(world, group, Item::Event(Event::Connected(*peer))),
                 }
             }
         }
         self.connected = reachable;
+    }
+
+    /// Notifies the groups of a broken connection at a later time.
+    pub(crate) fn disconnect_at(&mut self, at: u64, peer: NodeId) {
+        let last = self.disconnections.entry(peer).or_default();
+        *last = at.max(*last);
+        for group in 0..self.instances.len() {
+            self.push_at(at, group, Event::Disconnected(peer));
+        }
     }
 
     /// Takes a node-level heartbeat, or postpones it during a pause.
