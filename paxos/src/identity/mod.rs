@@ -31,7 +31,8 @@
 //! and bootstraps one, with a new identity.
 //!
 //! A node that has removed the group knows its identity. Its next replica stores no entry until a peer has presented
-//! an identity, or all initial voters have reported empty logs. In the second case, the removed group is foreign.
+//! an identity, or all initial voters have reported empty logs. In the second case, the removed group is foreign. After
+//! `add_group`, only an initial voter can present that group, so the initial voters all decide alike.
 //!
 //! These cases are not covered:
 //!

@@ -96,6 +96,9 @@ impl Screen {
         if self.is_unreached(own, node, storage) {
             return Verdict::Report(Sighting { node, storage, foreign: None });
         }
+        if is_new(own) && self.could_mix_groups(replica, (node, storage), message) {
+            return Verdict::Drop;
+        }
         let mut verdict = Verdict::Deliver;
         if let Message::Members { at, membership } | Message::NotAdmitted { at, membership } = message {
             match self.origin_of(replica, *at, membership) {
@@ -110,9 +113,7 @@ impl Screen {
             if *at == Slot::ZERO && !is_new(own) {
                 verdict = Verdict::Answer;
             }
-        } else if (has_authority(message) && !self.is_trusted(own, node, storage))
-            || (is_new(own) && self.could_mix_groups(replica, (node, storage), message))
-        {
+        } else if has_authority(message) && !self.is_trusted(own, node, storage) {
             return Verdict::Drop;
         }
         if is_new(own) && !self.may_elect(replica, now, node, message) { Verdict::Drop } else { verdict }
@@ -176,19 +177,25 @@ impl Screen {
     }
 
     /// Whether `message` could leave a new replica with entries of both a removed group and a new bootstrap.
+    ///
+    /// Only an initial voter can lead it back to the removed group. Otherwise it could return there after it has
+    /// reported an empty log, on which the other voters base a new bootstrap.
     fn could_mix_groups(&self, replica: &Replica, sender: (NodeId, StorageId), message: &Message) -> bool {
-        let (node, storage) = sender;
-        if replica.supersedes_deleted_logs() {
-            // Only the initial voters are known to have been empty.
-            let is_voter = replica.chosen_membership().membership.voters().any(|voter| voter == node);
-            return !is_voter && self.presented.get(&node) != Some(&(storage, Origin::Same));
+        let is_undecided = replica.awaits_identity();
+        if !is_undecided && !replica.supersedes_deleted_logs() {
+            return false;
         }
-        let has_entries = match message {
-            Message::Accept { .. } => true,
-            Message::Learned { entries, .. } => !entries.is_empty(),
-            _ => false,
-        };
-        has_entries && replica.awaits_identity()
+        let (node, storage) = sender;
+        let initial = &replica.chosen_membership().membership;
+        let is_outsider = initial.version > 0 && initial.voters().all(|voter| voter != node);
+        match message {
+            Message::Members { membership, .. } | Message::NotAdmitted { membership, .. } => {
+                is_undecided && is_outsider && membership.identity().is_some_and(|it| replica.has_deleted(it))
+            }
+            Message::Accept { .. } if is_undecided => true,
+            Message::Learned { entries, .. } if is_undecided && !entries.is_empty() => true,
+            _ => is_outsider && self.presented.get(&node) != Some(&(storage, Origin::Same)),
+        }
     }
 
     /// Whether a new replica may act on `message` as far as elections are concerned. A pre-vote needs both a

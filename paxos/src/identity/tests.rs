@@ -125,6 +125,19 @@ fn after_a_removal_no_entry_is_stored_until_the_group_is_known() {
 }
 
 #[test]
+fn only_an_initial_voter_leads_back_to_a_removed_group() {
+    let presentation =
+        |identity| Message::Members { at: Slot(4), membership: members([10, 20, 30], Some(identity)) };
+    let mut node = Node::after_removal();
+    assert_eq!(node.receive((4, 40), presentation(7)), Verdict::Drop);
+    assert!(!node.obeys((4, 40)));
+    assert_eq!(node.receive((1, 10), presentation(7)), Verdict::Deliver);
+    assert_eq!(node.receive((4, 40), presentation(7)), Verdict::Deliver);
+    assert!(node.obeys((4, 40)));
+    assert_eq!(Node::after_removal().receive((4, 40), presentation(8)), Verdict::Deliver);
+}
+
+#[test]
 fn a_removed_group_is_foreign_once_all_initial_voters_are_empty() {
     let bootstrapping = || {
         let mut node = Node::after_removal();

@@ -62,8 +62,9 @@ impl Node {
     /// fork the log. Return with [`join_group`](Self::join_group).
     ///
     /// [`add_group`](Self::add_group) instead creates a new group with the same id, once all its initial voters are up
-    /// and empty. **With this node as the only initial voter, it always does,** even if the old group has grown and is
-    /// still running on other nodes. The two groups then reject each other as [strangers](Self::strangers).
+    /// and empty, **even if the old group is still running on other nodes.** The two groups then reject each other as
+    /// [strangers](Self::strangers), so first remove the old one from every member, including learners. `add_group`
+    /// returns to the old group only through an initial voter that still has it.
     ///
     /// Once started, the removal completes even if the future is dropped, and [`shutdown`](Self::shutdown) waits for it. If the group has ever skipped a command,
     /// nothing is deleted while the disk is too full for the tombstone.
@@ -108,7 +109,11 @@ impl Node {
         {
             let mut tasks = lock(&self.removal_tasks);
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(async move { drop(done.send(removal.await)) });
+            tasks.spawn(async move {
+                let unreported = done.send(removal.await).err().unwrap_or(Ok(()));
+                unreported
+                    .inspect_err(|error| tracing::error!(%group, %error, "the removal of a group has failed"))
+            });
         }
         removed.await.map_err(|_| self.environment.stopped())?
     }
@@ -116,9 +121,15 @@ impl Node {
     /// Waits for the removals whose futures were dropped.
     pub(super) async fn finish_removals(&self) -> Result<(), NodeError> {
         let mut tasks = std::mem::take(&mut *lock(&self.removal_tasks));
-        let all = async { while tasks.join_next().await.is_some() {} };
-        if timeout(MAX_SHUTDOWN_WAIT, all).await.is_ok() {
-            return Ok(());
+        let all = async {
+            let mut outcome = Ok(());
+            while let Some(removed) = tasks.join_next().await {
+                outcome = outcome.and(removed.unwrap_or_else(|_| Err(self.environment.stopped())));
+            }
+            outcome
+        };
+        if let Ok(outcome) = timeout(MAX_SHUTDOWN_WAIT, all).await {
+            return outcome;
         }
         tasks.shutdown().await;
         Err(NodeError::Stopped(format!(

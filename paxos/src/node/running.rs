@@ -71,7 +71,7 @@ pub struct Node {
     /// How many running replicas of each group have been removed since the node started.
     pub(super) removals: Mutex<BTreeMap<GroupId, u64>>,
     /// Removals outlast the futures that began them.
-    pub(super) removal_tasks: Opaque<Mutex<JoinSet<()>>>,
+    pub(super) removal_tasks: Opaque<Mutex<JoinSet<Result<(), NodeError>>>>,
     pub(crate) admits_clients: OnceLock<Arc<AtomicBool>>,
     pub(super) is_down: bool,
 }

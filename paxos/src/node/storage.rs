@@ -458,7 +458,10 @@ impl<S: Storage> Server<S> {
         while let Some(write) = writes.next() {
             outbox.frames.extend(write.messages);
             acknowledgement = write.acknowledgement.or(acknowledgement);
-            if writes.peek().is_some_and(|next| next.group == write.group) {
+            // A replica's last write stands for its earlier ones, but each caller needs its own reply.
+            if matches!(write.done, Done::Group(..))
+                && writes.peek().is_some_and(|next| next.group == write.group)
+            {
                 continue;
             }
             let acknowledgement = acknowledgement.take();

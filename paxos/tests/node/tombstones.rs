@@ -1,9 +1,12 @@
 //! No way of removing a group and starting it again forks its log.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use paxos::{Change, GroupId, Node, NodeId, Slot, snapshot::SnapshotStore};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 use crate::{
     cluster::{Cluster, GROUP, alone, config, members, text},
@@ -305,4 +308,48 @@ async fn a_shutdown_completes_a_dropped_removal_or_reports_it() {
         let node = Node::spawn(config(), disk, Network::default().transport()).await.unwrap();
         assert_eq!(node.stored_groups(), []);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_initial_voters_agree_on_a_new_group_although_a_learner_has_the_old_one() {
+    for pause in [0, 10, 300, 2_000].map(Duration::from_millis) {
+        let mut cluster = Cluster::start().await;
+        cluster.group(1).propose(text("old")).await.unwrap();
+        sleep(LONG).await;
+        cluster.disks.insert(4, Disk::new(4));
+        cluster.restart_bare(4).await;
+        let learner = cluster.nodes[&4].join_group(GROUP, List::default()).await.unwrap();
+        cluster.change(1, Change::AddLearner { node: NodeId(4), address: "node-4".into() }).await;
+        assert_eq!(cluster.list(4).await, "old");
+        for node in 1..=3 {
+            cluster.nodes[&node].remove_group(GROUP).await.unwrap();
+        }
+        for node in 1..=3 {
+            cluster.nodes[&node].add_group(GROUP, members(1..=3), List::default()).await.unwrap();
+            sleep(pause).await;
+        }
+        cluster.group(1).propose_within(text("new"), LONG).await.unwrap();
+        sleep(LONG).await;
+        for node in 1..=3 {
+            assert_eq!(cluster.list(node).await, "new", "after pauses of {pause:?}");
+        }
+        assert_eq!(learner.halted(), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_removals_all_succeed() {
+    let disk = Disk::new(1);
+    let node = Arc::new(Node::spawn(config(), disk.clone(), Network::default().transport()).await.unwrap());
+    let groups = (1..=10).map(GroupId);
+    for id in groups.clone() {
+        node.add_group(id, members([1]), List::default()).await.unwrap().propose(text("a")).await.unwrap();
+    }
+    disk.write_takes(Duration::from_millis(10));
+    let mut removals = JoinSet::new();
+    for id in groups {
+        let node = node.clone();
+        removals.spawn(async move { node.remove_group(id).await });
+    }
+    removals.join_all().await.into_iter().for_each(Result::unwrap);
 }
