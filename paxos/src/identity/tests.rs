@@ -60,13 +60,24 @@ impl Node {
         node
     }
 
-    /// An empty initial member that has removed the group with the identity 7, and has reached node 4 too.
+    /// An empty initial member that has removed the groups with the identities 6 and 7, and has reached node 4 too.
     fn after_removal() -> Self {
         let mut node = Self::empty(false);
         let mut tombstone = Tombstone::default();
-        tombstone.add(Some(GroupIdentity(7)), DurableState { slot: Slot(5), promised: Ballot::ZERO });
+        for identity in [6, 7] {
+            tombstone
+                .add(Some(GroupIdentity(identity)), DurableState { slot: Slot(5), promised: Ballot::ZERO });
+        }
         node.1.inherit(tombstone);
         node.0.on_reached(&node.1, NodeId(4), StorageId(40));
+        node
+    }
+
+    /// The same after both other initial voters have reported an empty log.
+    fn bootstrapping_again() -> Self {
+        let mut node = Self::after_removal();
+        node.hears_commit_index((1, 10), 0);
+        node.hears_commit_index((2, 20), 0);
         node
     }
 
@@ -120,7 +131,8 @@ fn after_a_removal_no_entry_is_stored_until_the_group_is_known() {
         assert!(node.obeys((1, 10)));
         assert_eq!(node.receive((1, 10), message.clone()), Verdict::Drop);
         assert!(!node.calls_foreign((1, 10), 4, members([10, 20, 30], Some(7))));
-        assert_eq!(node.receive((1, 10), message), Verdict::Deliver);
+        assert_eq!(node.receive((1, 10), message.clone()), Verdict::Deliver);
+        assert_eq!(Node::bootstrapping_again().receive((1, 10), message), Verdict::Deliver);
     }
 }
 
@@ -139,18 +151,12 @@ fn only_an_initial_voter_leads_back_to_a_removed_group() {
 
 #[test]
 fn a_removed_group_is_foreign_once_all_initial_voters_are_empty() {
-    let bootstrapping = || {
-        let mut node = Node::after_removal();
-        node.hears_commit_index((1, 10), 0);
-        node.hears_commit_index((2, 20), 0);
-        node
-    };
-    let mut node = bootstrapping();
+    let mut node = Node::bootstrapping_again();
     assert!(node.obeys((1, 10)) && !node.obeys((4, 40)));
     assert!(node.calls_foreign((4, 40), 4, members([10, 20, 30], Some(7))) && !node.obeys((4, 40)));
     assert!(!node.calls_foreign((1, 10), 2, members([10, 20, 30], Some(8))));
 
-    let mut node = bootstrapping();
+    let mut node = Node::bootstrapping_again();
     assert!(!node.calls_foreign((4, 40), 0, members([0; 3], None)) && node.obeys((4, 40)));
 }
 

@@ -66,8 +66,8 @@ impl Node {
     /// [strangers](Self::strangers), so first remove the old one from every member, including learners. `add_group`
     /// returns to the old group only through an initial voter that still has it.
     ///
-    /// Once started, the removal completes even if the future is dropped, and [`shutdown`](Self::shutdown) waits for it. If the group has ever skipped a command,
-    /// nothing is deleted while the disk is too full for the tombstone.
+    /// Once started, the removal completes even if the future is dropped, and [`shutdown`](Self::shutdown) waits for it.
+    /// If the group has ever skipped a command, nothing is deleted while the disk is too full for the tombstone.
     ///
     /// # Errors
     ///

@@ -517,14 +517,15 @@ async fn a_crash_while_the_tombstone_waits_for_the_disk_loses_no_skip() {
 
 #[tokio::test(start_paused = true)]
 async fn a_crash_at_any_write_of_a_removal_leaves_no_log_that_replays_a_skipped_command() {
-    for writes in 0..5 {
+    // The snapshots are deleted while a slow write is under way.
+    for (millis, writes) in (0..5).map(|writes| (100, writes)).chain([(2_000, 1)]) {
         let (mut cluster, command) = Cluster::poisoned().await;
         cluster.group(1).skip(&command, false).await.unwrap();
         sleep(Duration::from_secs(5)).await;
         cluster.network.cut_off(3);
-        cluster.stores[&3].0.write_takes(Duration::from_millis(100));
-        let _ =
-            timeout(Duration::from_millis(50 + 100 * writes), cluster.nodes[&3].remove_group(GROUP)).await;
+        let write = Duration::from_millis(millis);
+        cluster.stores[&3].0.write_takes(write);
+        let _ = timeout(write * writes + write * 3 / 4, cluster.nodes[&3].remove_group(GROUP)).await;
         cluster.stores[&3].0.write_takes(Duration::ZERO);
         match cluster.restart_bare(3).await.join_group(GROUP, words(false)).await {
             Ok(group) => {
