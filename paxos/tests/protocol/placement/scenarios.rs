@@ -75,6 +75,10 @@ fn a_node_that_replays_an_old_map_keeps_a_replica_that_it_has_received_again() {
                 .unwrap();
             cluster.replica(1, HOME).unwrap().save_snapshot().await.unwrap();
             assert!(map.borrow().groups[&GROUP].unreleased.contains(&NodeId(1)));
+            // Entries that leave the map unchanged, so that the order outlasts the opening of the replica.
+            for _ in 0..10 {
+                cluster.replica(1, HOME).unwrap().propose(Bytes::new()).await.unwrap();
+            }
             cluster.change(1, |it| it.fails_to_delete = false);
             cluster.settle().await;
             replace(&mut cluster, 2, 1).await;
@@ -86,7 +90,9 @@ fn a_node_that_replays_an_old_map_keeps_a_replica_that_it_has_received_again() {
             // One entry per read, so that the replay is still going on when the replicas have been opened.
             cluster.config.replica.max_message_bytes = 1;
             cluster.start(1).await;
+            let opened = cluster.replica(1, GROUP).unwrap();
             cluster.verify().await;
+            assert_eq!(opened.halted(), None, "the replica was deleted and fetched again");
         });
     }
 }
