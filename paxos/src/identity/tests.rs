@@ -350,3 +350,10 @@ fn an_unlisted_disk_presents_the_identity_to_a_peer_that_asks_for_entries() {
     }
     assert!(lagging.obeys((2, 20)));
 }
+
+#[test]
+fn without_a_removal_an_empty_replica_obeys_any_node_that_it_has_reached() {
+    let mut node = Node::empty(false);
+    node.0.on_reached(&node.1, NodeId(4), StorageId(40));
+    assert!(node.obeys((4, 40)));
+}

@@ -88,3 +88,10 @@ fn a_log_without_an_identity_stays_in_the_tombstone_of_a_replica_with_entries() 
     node.hear(2, accept(1, Entry::NOOP, 0));
     assert!(node.replica.revise_tombstone().is_some() && node.replica.abstains());
 }
+
+#[test]
+fn a_log_without_an_identity_stays_in_the_tombstone_until_the_peers_have_reported() {
+    let mut node = Subject::new();
+    node.replica.inherit(tombstone([(None, 5)]));
+    assert_eq!(node.replica.revise_tombstone(), None);
+}
