@@ -94,6 +94,7 @@ pub mod kv;
 mod manifest;
 pub mod net;
 pub mod node;
+mod node_context;
 pub mod platform;
 mod program;
 mod restore;

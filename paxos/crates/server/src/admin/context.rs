@@ -4,8 +4,8 @@ use std::{sync::Weak, time::Duration};
 
 use paxos::{ApplyCommand, ClusterId, Group, Node, NodeId};
 
-use super::{commands, sharding::Sharding};
-use crate::{platform::Prober, program::Program};
+use super::commands;
+use crate::{node_context::Sharding, platform::Prober, program::Program};
 
 /// What an application shows to an administrator. No method may block.
 pub trait View: Send + Sync {

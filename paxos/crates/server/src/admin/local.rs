@@ -3,137 +3,53 @@
 use std::{
     fmt,
     ops::Deref,
-    sync::{
-        Arc, OnceLock, Weak,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use paxos::{Group, Node, NodeId, storage::Owner};
 use paxos_transports::tcp::Security;
 use serde::Serialize;
-use tokio::{
-    sync::{SetOnce, watch},
-    time::{Instant, sleep},
-};
+use tokio::time::sleep;
 
 use super::{
-    activity::Activity,
     context::{Context, View},
     health::NOT_READY,
     http::Http,
-    observations::Observations,
     placement_report::PlacementReport,
     report::{FullReport, GroupReport, Report},
     request::{Request, RequestError},
-    sharding::Sharding,
     status::{groups_and_alarms, handover_report},
     warnings::identity_warnings,
 };
 use crate::{
-    archive::Archiver,
     error::StartError,
     failure::Failure,
-    manifest::{Manifest, ManifestFile},
+    manifest::Manifest,
     net::Certificates,
-    platform::{Prober, Startup, System},
+    node_context::{NodeContext, Sharding, Stop},
+    platform::{Prober, System},
     program::Program,
     restore::Phase,
-    state::{Event, InSync, Stage, State},
+    state::{Event, InSync, Stage},
 };
 
 const WARNING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why a node wants to be shut down.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum Stop {
-    /// A signal or a client has requested it. The text names which.
-    Requested(&'static str),
-    /// It cannot continue.
-    Failed(Failure),
-    /// It repairs itself when it is started again with the same configuration, as `serve` does.
-    Repair(Failure),
-}
-
 /// Executes administrative requests, and reports the status of a running node. Clones share their state.
 #[derive(Clone)]
-pub struct LocalNode(
-    /// A trait object, so that rustc does not prove `Send` for all of `Shared` in each `#[async_trait]` method.
-    pub(crate) Arc<dyn Deref<Target = Shared> + Send + Sync>,
-);
-
-pub(crate) struct Shared {
-    pub(crate) program: Program,
-    pub(crate) owner: Owner,
-    /// The cluster's name, or its id.
-    pub(crate) cluster: String,
-    pub(crate) storage: String,
-    /// `None` if the node stores nothing.
-    pub(crate) data_dir: Option<std::path::PathBuf>,
-    /// Weak, because the node's owner can only shut it down when it holds the last reference.
-    pub(crate) consensus: Weak<Node>,
-    pub(crate) prober: Prober,
-    pub(crate) certificates: Option<Certificates>,
-    pub(crate) request_timeout: Duration,
+pub struct LocalNode {
+    /// A trait object, so that rustc does not prove `Send` for all its fields in each `#[async_trait]` method.
+    pub(crate) context: Arc<dyn Deref<Target = NodeContext> + Send + Sync>,
     /// Set if the cluster is administered over HTTP.
-    pub(crate) http: Option<Http>,
-    /// Where this node accepts administrative requests. Empty on a witness.
-    pub(crate) endpoint: String,
-    pub(crate) initial_members: Vec<u64>,
-    pub(crate) state: State,
-    /// `None` if the node stores nothing.
-    pub(crate) manifest: Option<ManifestFile>,
-    /// Why the node could not restart from its data directory.
-    pub(crate) directory_fault: watch::Sender<Option<String>>,
-    /// Present while the node runs, if the cluster can be sharded.
-    pub(crate) sharding: watch::Sender<Option<Sharding>>,
-    pub(crate) archiver: OnceLock<Arc<Archiver>>,
-    pub(crate) activity: Activity,
-    pub(crate) observations: watch::Sender<Observations>,
-    /// The open connections to the service's routes.
-    pub(crate) connections: AtomicUsize,
-    pub(crate) startup: Startup,
-
-    pub(crate) started: Instant,
-    /// The reason for [`Stage::Ending`].
-    pub(crate) stop: SetOnce<Stop>,
-}
-
-impl Shared {
-    pub(crate) fn new(program: Program, owner: Owner, consensus: Weak<Node>, prober: Prober) -> Self {
-        Self {
-            program,
-            owner,
-            cluster: owner.cluster.to_string(),
-            storage: String::new(),
-            data_dir: None,
-            consensus,
-            prober,
-            certificates: None,
-            request_timeout: Duration::ZERO,
-            http: None,
-            endpoint: String::new(),
-            initial_members: Vec::new(),
-            state: State::serving(),
-            manifest: None,
-            directory_fault: watch::Sender::default(),
-            sharding: watch::Sender::default(),
-            archiver: OnceLock::new(),
-            activity: Activity::default(),
-            observations: watch::Sender::default(),
-            connections: AtomicUsize::default(),
-            startup: Startup::default(),
-
-            started: Instant::now(),
-
-            stop: SetOnce::new(),
-        }
-    }
+    pub(crate) http: Option<Arc<Http>>,
 }
 
 impl LocalNode {
+    pub(crate) fn new(context: NodeContext, http: Option<Http>) -> Self {
+        Self { context: Arc::new(Box::new(context)), http: http.map(Arc::new) }
+    }
+
     /// For a program that has assembled its node from the library's parts, without a [`Server`](crate::Server).
     #[doc(hidden)]
     pub fn standalone(
@@ -144,8 +60,8 @@ impl LocalNode {
         request_timeout: Duration,
     ) -> Self {
         let prober = Prober { platform: Arc::new(System(program.plugins)), security };
-        let shared = Shared::new(program, owner, consensus, prober);
-        Self(Arc::new(Box::new(Shared { request_timeout, ..shared })))
+        let context = NodeContext::new(program, owner, consensus, prober);
+        Self::new(NodeContext { request_timeout, ..context }, None)
     }
 
     /// Executes a request in the selected groups, in parallel. A [`Protocol`](super::Protocol) returns the JSON of
@@ -155,13 +71,13 @@ impl LocalNode {
         request: &Request,
         view: &dyn View,
     ) -> Result<impl Serialize + use<>, RequestError> {
-        request.execute(&self.context(view)).await
+        request.execute(&self.request_context(view)).await
     }
 
     /// What the server knows about the node. It does not wait for a state machine that is running a long command.
     pub async fn status(&self, view: &dyn View) -> FullReport {
-        let node = &*self.0;
-        let context = self.context(view);
+        let node = &*self.context;
+        let context = self.request_context(view);
         let (groups, mut alarms) = groups_and_alarms(&context).await;
         alarms.extend(node.certificates.iter().flat_map(Certificates::alarms));
         alarms.extend(node.archiver.get().and_then(|archiver| archiver.alarm()));
@@ -216,7 +132,7 @@ impl LocalNode {
     /// or write may be served until this is false, which it then stays.
     #[inline]
     pub fn is_restoring(&self) -> bool {
-        !self.0.state.admits_clients()
+        !self.context.state.admits_clients()
     }
 
     /// Whether the node may lack some groups. It can change only with the placement map.
@@ -226,13 +142,13 @@ impl LocalNode {
 
     /// Whether a graceful shutdown has begun.
     pub fn is_stopping(&self) -> bool {
-        self.0.state.get().stage == Stage::Stopping
+        self.context.state.get().stage == Stage::Stopping
     }
 
     /// Makes [`Node::stop_requested`](crate::Node::stop_requested) return. Only the first call has an effect.
     pub fn request_stop(&self, why: Stop) {
-        self.0.state.advance(Event::StopRequested);
-        let _ = self.0.stop.set(why);
+        self.context.state.advance(Event::StopRequested);
+        let _ = self.context.stop.set(why);
     }
 
     /// Logs each warning about the identity of a node when it appears, as a [`Server`](crate::Server) does by itself.
@@ -241,7 +157,7 @@ impl LocalNode {
     pub async fn log_warnings(&self, view: &dyn View) {
         let mut logged = Vec::new();
         loop {
-            let warnings = identity_warnings(&self.context(view));
+            let warnings = identity_warnings(&self.request_context(view));
             for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
                 tracing::warn!("{warning}");
             }
@@ -253,25 +169,26 @@ impl LocalNode {
     pub(crate) fn halt(&self, why: impl fmt::Display) {
         self.request_stop(Stop::Failed(Failure::error(format!(
             "node {} has halted: {why}",
-            self.0.owner.node
+            self.context.owner.node
         ))));
     }
 
     pub(crate) fn sharding(&self) -> Option<Sharding> {
-        self.0.sharding.borrow().clone()
+        self.context.sharding.borrow().clone()
     }
 
     /// The endpoint of this node, or of another one that has answered.
     pub(crate) fn endpoint(&self, node: NodeId) -> Option<String> {
-        let own = (node == self.0.owner.node && self.0.http.is_some()).then(|| self.0.endpoint.clone());
-        own.or_else(|| Some(self.0.observations.borrow().endpoints.get(&node)?.1.clone()))
+        let own =
+            (node == self.context.owner.node && self.http.is_some()).then(|| self.context.endpoint.clone());
+        own.or_else(|| Some(self.context.observations.borrow().endpoints.get(&node)?.1.clone()))
     }
 
     /// Whether clients should be sent to this node, whose status is `report`.
     pub(crate) fn takes_traffic(&self, view: &dyn View, report: &Report) -> bool {
         !report.stopping
             && !view.groups().iter().all(Group::awaits_upgrade)
-            && self.0.state.get().takes_traffic(in_sync(view, &report.groups))
+            && self.context.state.get().takes_traffic(in_sync(view, &report.groups))
     }
 
     /// Blocks.
@@ -279,12 +196,12 @@ impl LocalNode {
         &self,
         change: impl FnOnce(Manifest) -> Manifest,
     ) -> Result<(), StartError> {
-        self.0.manifest.as_ref().map_or(Ok(()), |file| file.update(change))
+        self.context.manifest.as_ref().map_or(Ok(()), |file| file.update(change))
     }
 
     fn restart_alarm(&self) -> Option<String> {
-        let scrubbed = || self.0.consensus.upgrade()?.restart_obstacles().into_iter().next();
-        let why = self.0.directory_fault.borrow().clone().or_else(scrubbed)?;
+        let scrubbed = || self.context.consensus.upgrade()?.restart_obstacles().into_iter().next();
+        let why = self.context.directory_fault.borrow().clone().or_else(scrubbed)?;
         Some(format!(
             "it could not restart from its files: {why}. If this lasts, save a backup, then rebuild the node"
         ))
@@ -292,8 +209,8 @@ impl LocalNode {
 
     /// Why the node is not ready, apart from the state of its replicas.
     pub(crate) fn obstacle(&self, view: &dyn View) -> Option<String> {
-        let state = self.0.state.get();
-        let program = self.0.program;
+        let state = self.context.state.get();
+        let program = self.context.program;
         let has_halted = || view.groups().first().is_some_and(|group| group.halted().is_some());
         let why = match state.stage {
             Stage::Stopping => return None,
@@ -302,7 +219,7 @@ impl LocalNode {
                 "the restored groups have not all been loaded and copied yet; see '{program} placement show'"
             ),
             Stage::Starting if has_halted() => "this node has halted during its startup".into(),
-            Stage::Starting => self.0.startup.stage().to_string(),
+            Stage::Starting => self.context.startup.stage().to_string(),
             Stage::Joining { unlinked: Some(node) } => {
                 format!("it has no link to node {node} yet, which may be down or know only its old address")
             }
@@ -311,8 +228,8 @@ impl LocalNode {
         Some(format!("{NOT_READY}{why}"))
     }
 
-    fn context<'a>(&'a self, view: &'a dyn View) -> Context<'a> {
-        let node = &*self.0;
+    fn request_context<'a>(&'a self, view: &'a dyn View) -> Context<'a> {
+        let node = &*self.context;
         Context {
             program: node.program,
             id: node.owner.node,
@@ -343,6 +260,6 @@ fn in_sync(view: &dyn View, groups: &[GroupReport]) -> InSync {
 
 impl fmt::Debug for LocalNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LocalNode").field("owner", &self.0.owner).finish_non_exhaustive()
+        f.debug_struct("LocalNode").field("owner", &self.context.owner).finish_non_exhaustive()
     }
 }

@@ -15,10 +15,9 @@ use super::{
     address_check::{AddressError, NewAddress},
     context::Context,
     outcome::{Listing, Outcome, Reason},
-    sharding::Sharding,
     status,
 };
-use crate::program::Program;
+use crate::{node_context::Sharding, program::Program};
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 

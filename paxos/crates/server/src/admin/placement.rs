@@ -10,8 +10,8 @@ use super::{
     membership::Goal,
     placement_report::PlacementReport,
     request::{Action, PlacementChange, Request, RequestError},
-    sharding::Sharding,
 };
+use crate::node_context::Sharding;
 
 impl PlacementChange {
     fn applied_to(&self, mut policy: Policy) -> Policy {

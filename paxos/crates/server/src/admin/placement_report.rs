@@ -3,7 +3,8 @@
 use paxos::{NodeId, placement::Map};
 use serde::{Deserialize, Serialize};
 
-use super::{context::Context, sharding::Sharding};
+use super::context::Context;
+use crate::node_context::Sharding;
 
 /// The end of the alarm for a group that can be neither read nor written.
 pub(super) const NO_MAJORITY: &str = "start them, or recover the cluster";

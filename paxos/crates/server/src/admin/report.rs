@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::placement_report::PlacementReport;
-use crate::archive::ArchiveReport;
+use crate::{
+    archive::ArchiveReport,
+    node_context::{LeaderChange, Second},
+};
 
 /// The whole JSON status of a node.
 // Later fields go here, because a new field of `Report` would break programs that construct one.
@@ -235,28 +238,4 @@ impl Report {
             |group: &GroupReport| Some(format!("group {}: {}", group.group, group.out_of_sync.as_ref()?));
         self.alarms.iter().cloned().chain(stopping).chain(self.groups.iter().filter_map(behind)).collect()
     }
-}
-
-/// A group got a new leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaderChange {
-    /// Unix time in seconds.
-    pub at: u64,
-    /// The group.
-    pub group: u32,
-    /// The new leader.
-    pub leader: u64,
-}
-
-/// The traffic of one node during one second.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Second {
-    /// Read commands per second.
-    pub reads: f64,
-    /// Write commands per second.
-    pub writes: f64,
-    /// The median latency of the most frequent command, in milliseconds.
-    pub p50_ms: f64,
-    /// Its 99th percentile.
-    pub p99_ms: f64,
 }

@@ -14,7 +14,7 @@ use paxos::{
 use tokio::time::{Instant, sleep};
 
 use super::{discovery::probe, setup::Setup};
-use crate::admin::{Line, LocalNode};
+use crate::{admin::LocalNode, node_context::Line};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A quick restart with another zone may go unnoticed otherwise.
@@ -29,7 +29,7 @@ struct Agent<'a> {
 }
 
 /// Returns only if automatic membership is off, or there are no `groups`.
-pub(super) async fn run(setup: &Setup, LocalNode(local): &LocalNode, groups: &[Group]) {
+pub(super) async fn run(setup: &Setup, LocalNode { context: local, .. }: &LocalNode, groups: &[Group]) {
     let automatic = &setup.config.automatic;
     let line = &local.activity.planner;
     let (Some(voters), [first, others @ ..]) = (automatic.voters, groups) else { return };

@@ -38,7 +38,7 @@ struct Round<'a> {
 impl MembershipTask {
     pub(crate) fn new(launch: Launch, local: LocalNode, protocol: Arc<dyn Protocol>) -> Self {
         let Launch { setup, manifest, has_cluster_moved, .. } = launch;
-        let requests = Requests { setup, manifest, protocol, endpoint: local.0.endpoint.clone() };
+        let requests = Requests { setup, manifest, protocol, endpoint: local.context.endpoint.clone() };
         Self { requests, local, has_cluster_moved }
     }
 
@@ -67,7 +67,7 @@ impl MembershipTask {
     /// In a sharded cluster, placement manages the other groups, and the voters of the first.
     async fn round(&self, is_sharded: bool, may_vote: impl Future<Output = ()>) {
         let requests @ Requests { setup, manifest, protocol, .. } = &self.requests;
-        let node = &*self.local.0;
+        let node = &*self.local.context;
         let open = || node.consensus.upgrade().map(|node| node.groups()).unwrap_or_default();
         let mut groups = open();
         groups.sort_by_key(Group::id);

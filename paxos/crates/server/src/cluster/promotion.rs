@@ -28,7 +28,7 @@ pub(super) async fn finish_restore(
     may_vote: impl Future<Output = ()>,
 ) {
     let manifest = &requests.manifest;
-    let state = &local.0.state;
+    let state = &local.context.state;
     let advance = async {
         if state.get().restore == Phase::CatchingUp {
             may_vote.await;
@@ -87,7 +87,9 @@ fn record(local: &LocalNode, finished: Phase) {
 /// Whether every shard is on a majority of its intended voters, and placement is not about to add another. A shard with
 /// two voters stops if either loses its disk.
 fn is_copied(local: &LocalNode, manifest: &Manifest) -> bool {
-    let Some((sharding, node)) = local.sharding().zip(local.0.consensus.upgrade()) else { return false };
+    let Some((sharding, node)) = local.sharding().zip(local.context.consensus.upgrade()) else {
+        return false;
+    };
     let map = sharding.placement.watch().borrow().clone();
     let intended = map.policy.voters.min(manifest.members.len()).min(map.nodes.len());
     let are_all_up = node.peers().iter().all(|peer| peer.alive != Some(false) || peer.relay.is_some());

@@ -36,8 +36,8 @@ pub(super) async fn wait_until_due(
 ) {
     let config = &setup.config;
     let kept = setup.config.data_dir.join(KEPT);
-    let cluster = local.0.owner.cluster;
-    let line = &local.0.activity.rebuild;
+    let cluster = local.context.owner.cluster;
+    let line = &local.context.activity.rebuild;
     let is_automatic = config.automatic.voters.is_some() && config.automatic.discovers();
     let id = config.id;
     let shown = kept.display();

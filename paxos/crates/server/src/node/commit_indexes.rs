@@ -20,9 +20,9 @@ pub(super) fn of(view: &dyn View) -> Vec<(GroupId, Slot)> {
 
 /// Asks all other nodes for theirs.
 pub(super) async fn fetch(node: &LocalNode) -> BTreeMap<GroupId, Slot> {
-    let Some(http) = &node.0.http else { return BTreeMap::new() };
+    let Some(http) = &node.http else { return BTreeMap::new() };
     let endpoints: Vec<_> =
-        node.0.observations.borrow().endpoints.values().map(|(_, it)| it.clone()).collect();
+        node.context.observations.borrow().endpoints.values().map(|(_, it)| it.clone()).collect();
     let path = http.path("chosen");
     let ask = |endpoint| http.fetch(Method::GET, endpoint, &path, String::new(), TIMEOUT);
     let replies = join_all(endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten();

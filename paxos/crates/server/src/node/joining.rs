@@ -25,13 +25,13 @@ pub(super) async fn run(local: &LocalNode, view: &dyn View, election_timeout: Du
         sleep(LINK_INTERVAL).await;
     }
     let began = Instant::now();
-    local.0.state.wait_for(|state| state.stage != Stage::Starting).await;
+    local.context.state.wait_for(|state| state.stage != Stage::Starting).await;
     wait_for_links(local, began, election_timeout).await;
     loop {
         let report = local.status(view).await.report;
         let is_catching_up = report.groups.iter().any(|it| !it.in_sync && !it.halted && it.leader.is_some());
         if report.ready || (began.elapsed() >= ELECTION_WAIT && !is_catching_up) {
-            return local.0.state.advance(Event::CaughtUp);
+            return local.context.state.advance(Event::CaughtUp);
         }
         sleep((began.elapsed() / 16).clamp(LINK_INTERVAL, MAX_STATUS_INTERVAL)).await;
     }
@@ -39,7 +39,11 @@ pub(super) async fn run(local: &LocalNode, view: &dyn View, election_timeout: Du
 
 /// Waits for a direct link to each peer that runs. Otherwise stopping the node that relays for them could leave no
 /// majority that is connected.
-async fn wait_for_links(LocalNode(node): &LocalNode, began: Instant, election_timeout: Duration) {
+async fn wait_for_links(
+    LocalNode { context: node, .. }: &LocalNode,
+    began: Instant,
+    election_timeout: Duration,
+) {
     let is_awaited = |peer: &PeerHealth| {
         let limit = if peer.relay.is_some() { MAX_LINK_WAIT } else { RELAY_TIMEOUTS * election_timeout };
         !(peer.connected && peer.alive == Some(true)) && began.elapsed() < limit

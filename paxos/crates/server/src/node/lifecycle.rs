@@ -222,7 +222,7 @@ impl Node<()> {
         let instance = Arc::clone(&self.instance);
         self.background.spawn(async move {
             membership.run(|| instance.running.may_vote()).await;
-            let node = instance.local.0.owner.node;
+            let node = instance.local.context.owner.node;
             let why = format!("node {node} must restart to rebuild its quarantined data from other nodes");
             instance.local.request_stop(Stop::Repair(Failure::error(why)));
         });
@@ -244,7 +244,7 @@ impl Node<()> {
         if let Some(prepared) = (&mut prepare).now_or_never() {
             if prepared.is_ok() && routes.is_none() {
                 let _ = loaded.set(());
-                instance.local.0.state.advance(Event::Prepared);
+                instance.local.context.state.advance(Event::Prepared);
             }
             prepare = Box::pin(ready(prepared));
         }
@@ -254,17 +254,17 @@ impl Node<()> {
             let first = running.groups().into_iter().next().ok_or(Failure::error("it runs no group"))?;
             if let Some((site, routes)) = routes {
                 let router = routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(())));
-                let router = router.layer(Extension(Draining(local.0.state.watch())));
+                let router = router.layer(Extension(Draining(local.context.state.watch())));
                 let counted = local.clone();
                 site.attach(routes::unless_removed(&first, router), move |event| {
                     if let PoolEvent::Open(count) = event {
-                        counted.0.connections.store(count, Relaxed);
+                        counted.context.connections.store(count, Relaxed);
                     }
                 });
             }
             let _ = loaded.set(());
-            local.0.state.advance(Event::Prepared);
-            tracing::info!(endpoint = local.0.endpoint, "serving");
+            local.context.state.advance(Event::Prepared);
+            tracing::info!(endpoint = local.context.endpoint, "serving");
             let tasks = tasks.into_iter().map(|task| task((), first.clone()));
             tasks.collect::<JoinSet<()>>().join_all().await;
             Ok::<_, Failure>(())
@@ -320,7 +320,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
 
     /// The signal that the shutdown has begun.
     pub fn draining(&self) -> Draining {
-        Draining(self.instance.local.0.state.watch())
+        Draining(self.instance.local.context.state.watch())
     }
 
     /// What `/status` reports.
@@ -341,7 +341,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     /// Waits until `/readyz` passes, or the node [fails](Self::failed).
     pub async fn ready(&self) -> Result<(), Failure> {
         // A replica on standby passes before its migrations have run.
-        while self.instance.local.0.state.get().stage == Stage::Starting || !self.is_ready().await {
+        while self.instance.local.context.state.get().stage == Stage::Starting || !self.is_ready().await {
             tokio::select! {
                 failure = self.failed() => return Err(failure),
                 () = sleep(POLL_INTERVAL) => {}
@@ -360,11 +360,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             .map(|it| Box::pin(it.tasks.ended().map(|()| it.name)));
         tokio::select! {
             biased;
-            _ = local.0.stop.wait() => {}
+            _ = local.context.stop.wait() => {}
             why = self.consensus.halted() => local.halt(why),
             (name, ..) = select_all(ended) => local.halt(format_args!("it has stopped serving {name}; see its log")),
         }
-        local.0.stop.wait().await.clone()
+        local.context.stop.wait().await.clone()
     }
 
     /// Waits until the node cannot continue, because its disk, a migration or a task has failed. Shut it down
@@ -382,20 +382,20 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     /// the same configuration, as
     /// `serve` and [`Server::embed`](crate::Server::embed) do.
     pub fn needs_restart(&self) -> bool {
-        matches!(self.instance.local.0.stop.get(), Some(Stop::Repair(_)))
+        matches!(self.instance.local.context.stop.get(), Some(Stop::Repair(_)))
     }
 
     pub(crate) async fn begin_shutdown(&self) {
         let local = &self.instance.local;
-        local.0.state.advance(Event::ShutdownBegan);
-        consensus::hand_over(&self.consensus, local.0.request_timeout).await;
+        local.context.state.advance(Event::ShutdownBegan);
+        consensus::hand_over(&self.consensus, local.context.request_timeout).await;
     }
 
     /// Stops gracefully: hands over leadership, answers the requests already received, and closes the stores. The
     /// operators' port closes last, so that it can report the shutdown.
     pub async fn shutdown(self) {
         let local = &self.instance.local;
-        if local.0.state.get().stage != Stage::Stopping {
+        if local.context.state.get().stage != Stage::Stopping {
             self.begin_shutdown().await;
         }
         for server in &self.clients {
@@ -423,7 +423,7 @@ fn max_clients(layout: &Layout, storage: Backend) -> usize {
 }
 
 fn start_archiving(instance: &Arc<Instance>) -> Tasks {
-    let Some(archiver) = instance.local.0.archiver.get() else { return Tasks::default() };
+    let Some(archiver) = instance.local.context.archiver.get() else { return Tasks::default() };
     let instance = Arc::downgrade(instance);
     archiver.set_remote_progress(Box::new(move || {
         let sharded = instance.upgrade().filter(|it| it.local.is_sharded());
@@ -435,6 +435,6 @@ fn start_archiving(instance: &Arc<Instance>) -> Tasks {
 
 impl<R> fmt::Debug for Node<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").field("id", &self.instance.local.0.owner.node.0).finish_non_exhaustive()
+        f.debug_struct("Node").field("id", &self.instance.local.context.owner.node.0).finish_non_exhaustive()
     }
 }

@@ -7,8 +7,9 @@ use paxos::{Group, GroupId, metrics::HistogramSnapshot, node::PeerHealth, storag
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    admin::{LeaderChange, LocalNode, Second, Shared, View},
+    admin::{LocalNode, View},
     cluster::{Setup, probe},
+    node_context::{LeaderChange, NodeContext, Second},
 };
 
 const HISTORY_SECONDS: usize = 60;
@@ -17,12 +18,12 @@ const PEER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns at once if the application has its own protocol, and so observes all this itself.
 pub(super) async fn run(
-    LocalNode(node): &LocalNode,
+    LocalNode { context: node, http }: &LocalNode,
     view: &dyn View,
     setup: &Setup,
     data_groups: &[GroupId],
 ) {
-    if node.http.is_some() {
+    if http.is_some() {
         let first = view.groups().into_iter().next();
         tokio::join!(
             sample(node, view, setup, data_groups),
@@ -32,7 +33,7 @@ pub(super) async fn run(
     }
 }
 
-async fn sample(node: &Shared, view: &dyn View, setup: &Setup, data_groups: &[GroupId]) {
+async fn sample(node: &NodeContext, view: &dyn View, setup: &Setup, data_groups: &[GroupId]) {
     loop {
         let mut groups = view.groups();
         groups.retain(|group| data_groups.binary_search(&group.id()).is_ok());
@@ -61,7 +62,7 @@ async fn sample(node: &Shared, view: &dyn View, setup: &Setup, data_groups: &[Gr
     }
 }
 
-async fn follow_leader(node: &Shared, group: &Group) {
+async fn follow_leader(node: &NodeContext, group: &Group) {
     let mut leader = group.leader();
     let mut last = None;
     leader.mark_changed();
@@ -79,7 +80,7 @@ async fn follow_leader(node: &Shared, group: &Group) {
     }
 }
 
-async fn find_endpoints(node: &Shared, setup: &Setup) {
+async fn find_endpoints(node: &NodeContext, setup: &Setup) {
     loop {
         let peers = node.consensus.upgrade().map(|node| node.peers()).unwrap_or_default();
         node.observations
@@ -89,7 +90,7 @@ async fn find_endpoints(node: &Shared, setup: &Setup) {
     }
 }
 
-async fn find_endpoint(node: &Shared, setup: &Setup, peer: &PeerHealth) {
+async fn find_endpoint(node: &NodeContext, setup: &Setup, peer: &PeerHealth) {
     let is_known = node
         .observations
         .borrow()

@@ -23,7 +23,7 @@ pub(super) async fn run(local: &LocalNode, config: &Config) {
 }
 
 async fn probe(
-    LocalNode(local): &LocalNode,
+    LocalNode { context: local, .. }: &LocalNode,
     config: &Config,
     current: &Certificates,
     candidate: Certificates,

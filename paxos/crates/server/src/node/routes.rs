@@ -59,7 +59,7 @@ impl Instance {
     }
 
     async fn metrics(&self) -> Response {
-        let node = &*self.local.0;
+        let node = &*self.local.context;
         let mut to = Exposition::default();
         self.running.metrics(&mut to).await;
         to.family("process_uptime_seconds", Kind::Gauge, "Time since the server started");
@@ -78,7 +78,7 @@ impl Instance {
     fn protect(&self, routes: Router) -> Router {
         http::require_password(
             routes,
-            self.local.0.program,
+            self.local.context.program,
             self.password.clone(),
             self.monitor_password.clone(),
         )
@@ -103,7 +103,7 @@ fn expose_placement(local: &LocalNode, to: &mut Exposition) {
         (
             "paxos_placement_replicas",
             "Shards in which this node votes",
-            map.groups_on(local.0.owner.node).count(),
+            map.groups_on(local.context.owner.node).count(),
         ),
     ] {
         to.family(name, Kind::Gauge, help);
@@ -144,11 +144,11 @@ pub(super) fn all(node: &Arc<Instance>) -> Router {
             .route("/", get("This node is a witness. Open the page of a node with data, or see /status.\n"))
     } else {
         Router::new()
-            .route("/", get(http::page(node.local.0.program, node.running.script())))
+            .route("/", get(http::page(node.local.context.program, node.running.script())))
             .route("/cluster", get(overview))
     };
     let mut private = pages.route("/status", get(status)).merge(metrics()).with_state(Arc::clone(node));
-    if let Some(http) = &node.local.0.http {
+    if let Some(http) = &node.local.http {
         let routes = Router::new()
             .route("/status", get(status))
             .route("/request", post(execute))
@@ -241,7 +241,7 @@ async fn overview(State(node): Node, headers: HeaderMap) -> Json<Value> {
     let own = node.full_status().await;
     let (usage, history) = running.page_data(&own.report).await;
     let fetch = |other, timeout| running.report_of(local, other, &headers, timeout);
-    let mut overview = http::overview(local.0.program, own.report, fetch).await;
+    let mut overview = http::overview(local.context.program, own.report, fetch).await;
     overview["usage"] = usage;
     overview["history"] = history;
     overview["placement"] = json!(own.placement);

@@ -29,10 +29,10 @@ pub trait Running: View + 'static {
         let home = node.sharding().map(|sharding| sharding.placement.home().id());
         // Placement records the restore in its home group.
         for group in self.groups().iter().filter(|group| Some(group.id()) != home) {
-            group.admit_requests_while(node.0.state.admission());
+            group.admit_requests_while(node.context.state.admission());
         }
-        node.0.startup.begin("waiting for a majority of the initial members to have the data", 0);
-        node.0.state.wait_for(NodeState::admits_clients).await;
+        node.context.startup.begin("waiting for a majority of the initial members to have the data", 0);
+        node.context.state.wait_for(NodeState::admits_clients).await;
         Ok(())
     }
 
@@ -93,7 +93,7 @@ pub trait Running: View + 'static {
         _headers: &HeaderMap,
         timeout: Duration,
     ) -> Result<Report, String> {
-        let known = node.0.http.as_ref().zip(node.endpoint(other));
+        let known = node.http.as_deref().zip(node.endpoint(other));
         let (http, endpoint) = known.ok_or("it has not answered since this node started")?;
         Ok(http.status(&endpoint, timeout).await.map_err(|error| error.to_string())?.report)
     }

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns at once if the node stores nothing.
 pub(super) async fn run(local: &LocalNode, setup: &Setup, layout: &Layout) {
-    let Some(root) = local.0.data_dir.clone() else { return };
+    let Some(root) = local.context.data_dir.clone() else { return };
     let mut needed = directory::data(layout, &root);
     // A database creates and deletes its other files as it needs them.
     needed.retain(|path| path.is_dir() || path.extension().is_some_and(|it| it == "db"));
@@ -27,11 +27,12 @@ pub(super) async fn run(local: &LocalNode, setup: &Setup, layout: &Layout) {
         let Ok(found) = setup.prober.platform.blocking(move || check(&node, &needed).err()).await else {
             return;
         };
-        if let (None, Some(why)) = (local.0.directory_fault.send_replace(found.clone()), found) {
+        if let (None, Some(why)) = (local.context.directory_fault.send_replace(found.clone()), found) {
             tracing::error!(why, "alarm: this node could not restart");
         }
         // After a failure, a restarted node learns the maintenance from its peers.
-        let _ = maintenance::save(&local.0.consensus, &local.0.prober, &setup.config.data_dir).await;
+        let _ =
+            maintenance::save(&local.context.consensus, &local.context.prober, &setup.config.data_dir).await;
         sleep(INTERVAL).await;
     }
 }
@@ -42,11 +43,11 @@ fn check(local: &LocalNode, needed: &[PathBuf]) -> Result<(), String> {
         return Err(format!("{} has been deleted or unmounted", lost.display()));
     }
     let is_readable =
-        needed.first().is_some_and(|root| matches!(Manifest::read(local.0.program, root), Ok(Some(_))));
+        needed.first().is_some_and(|root| matches!(Manifest::read(local.context.program, root), Ok(Some(_))));
     match local.update_manifest(|manifest| manifest) {
         // A full disk only postpones adding the checksum to an earlier release's file.
         _ if is_readable => {}
-        Ok(()) => tracing::warn!("rewrote {}.json, which was lost or damaged", local.0.program),
+        Ok(()) => tracing::warn!("rewrote {}.json, which was lost or damaged", local.context.program),
         Err(error) => return Err(error.to_string()),
     }
     Ok(())

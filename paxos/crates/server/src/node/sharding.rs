@@ -18,11 +18,12 @@ use paxos::{
 use tokio::{sync::Mutex, time::sleep};
 
 use crate::{
-    admin::{LocalNode, Sharding, View},
+    admin::{LocalNode, View},
     cluster::Setup,
     error::StartError,
     failure::Result,
     manifest::Manifest,
+    node_context::Sharding,
     platform::Startup,
     restore::Source,
 };
@@ -69,7 +70,7 @@ impl<H: ShardHost> Restoring<H> {
 
     /// Only a restore creates a group whose voters are unconfirmed.
     async fn is_restored(&self, group: GroupId) -> Result<bool, HostError> {
-        let sharding = self.local.0.sharding.subscribe().wait_for(Option::is_some).await?.clone();
+        let sharding = self.local.context.sharding.subscribe().wait_for(Option::is_some).await?.clone();
         let map = sharding.as_ref().and_then(Sharding::map);
         Ok(map.is_some_and(|map| map.groups.get(&group).is_some_and(|entry| entry.is_unconfirmed)))
     }
@@ -80,7 +81,7 @@ impl<H: ShardHost> Restoring<H> {
         self.host.delete(group).await?;
         let host = Arc::clone(&self.host);
         let setup = self.setup.clone();
-        let cluster = self.local.0.owner.cluster;
+        let cluster = self.local.context.owner.cluster;
         let load = move || {
             let (location, source) = setup.open_source(cluster)?;
             host.load(group, source.start(&Startup::default()))
@@ -136,7 +137,7 @@ pub(super) fn register(
 ) -> Placement {
     let groups = manifest.groups;
     let is_marked = manifest.is_sharded();
-    local.0.sharding.send_replace(Some(Sharding {
+    local.context.sharding.send_replace(Some(Sharding {
         placement: placement.clone(),
         groups,
         is_permanent,

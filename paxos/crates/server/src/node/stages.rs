@@ -134,7 +134,7 @@ impl Starting {
     pub fn offer<S: Service>(&self, replica: &Replica<S>) {
         let replica = replica.clone();
         let clients = self.clients.clone();
-        let mut state = self.local.0.state.watch();
+        let mut state = self.local.context.state.watch();
         tokio::spawn(async move {
             let serves = |it: &NodeState| {
                 it.admits_clients() && matches!(it.stage, Stage::Joining { .. } | Stage::Serving)

@@ -17,7 +17,7 @@ use super::{
     stages::{Opening, Starting},
 };
 use crate::{
-    admin::{Http, LocalNode, Protocol, Shared, maintenance},
+    admin::{Http, LocalNode, Protocol, maintenance},
     archive::{self, Archiver},
     cluster::{Launch, Setup, check_data_directory},
     config::{Config, Review},
@@ -25,6 +25,7 @@ use crate::{
     failure::{Failure, Result},
     manifest::{Manifest, ManifestFile},
     net::{self, PeerTls},
+    node_context::NodeContext,
     platform::Startup,
     restore::Phase,
     state::{Event, State},
@@ -62,7 +63,7 @@ pub(super) struct Registration(pub(super) LocalNode);
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.0.0.sharding.send_replace(None);
+        self.0.context.sharding.send_replace(None);
     }
 }
 
@@ -102,16 +103,16 @@ impl Start<'_> {
 
         let peers = (own_protocol.is_none() && !launch.setup.is_witness).then(|| http.clone());
         let local = Registration(self.local(&launch, &consensus, peers, endpoint));
-        consensus.admit_requests_while(local.0.0.state.admission());
+        consensus.admit_requests_while(local.0.context.state.admission());
         let initial_members = launch.manifest.members.keys().copied().map(paxos::NodeId).collect();
-        consensus.clock().expect_voters(initial_members, local.0.0.state.admission());
+        consensus.clock().expect_voters(initial_members, local.0.context.state.admission());
         let starting = self.starting(&launch, &consensus, &local.0, clients);
         let ((), running) = application.start(&starting).await?;
         if launch.manifest.restore_phase() == Phase::Loading {
             local.0.update_manifest(|manifest| manifest.after(Phase::Loading))?;
         }
         launch.finish_loading()?;
-        local.0.0.state.advance(Event::Restored(launch.manifest.restore_phase()));
+        local.0.context.state.advance(Event::Restored(launch.manifest.restore_phase()));
         self.add_archiver(&launch, &consensus, &local.0)?;
         Ok(Started { running, consensus, local, launch, protocol, http, url, claim })
     }
@@ -229,20 +230,20 @@ impl Start<'_> {
         if let Some(directory) = &data_dir {
             maintenance::resume(node, directory);
         }
-        LocalNode(Arc::new(Box::new(Shared {
+        let context = NodeContext {
             cluster: manifest.cluster_label(),
             storage: manifest.storage.clone(),
             certificates: self.config.certificates.clone(),
             request_timeout: setup.config.request_timeout(),
-            http,
             endpoint,
             initial_members: manifest.members.keys().copied().collect(),
             state: State::starting(manifest.restore_phase()),
             manifest: data_dir.clone().map(|root| ManifestFile::new(setup.program, root, manifest.clone())),
             startup: self.startup.clone(),
             data_dir,
-            ..Shared::new(setup.program, manifest.owner(), Arc::downgrade(node), setup.prober.clone())
-        })))
+            ..NodeContext::new(setup.program, manifest.owner(), Arc::downgrade(node), setup.prober.clone())
+        };
+        LocalNode::new(context, http)
     }
 
     fn starting(
@@ -282,13 +283,13 @@ impl Start<'_> {
             created_at: 0,
         };
         let platform = Arc::clone(&setup.prober.platform);
-        let state = local.0.state.watch();
+        let state = local.context.state.watch();
         let is_provisional = Box::new(move || !state.borrow().may_archive());
         let backups = Arc::clone(&setup.backups);
         let time_of = Box::new(move |command: &ApplyCommand| backups.time_of(command));
         let archiver =
             Archiver::new(store, &setup.config.archive, described, node, platform, is_provisional, time_of);
-        let _ = local.0.archiver.set(archiver);
+        let _ = local.context.archiver.set(archiver);
         Ok(())
     }
 }

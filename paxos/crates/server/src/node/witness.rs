@@ -117,7 +117,7 @@ async fn announce(local: LocalNode, logs: Logs) {
         let FullReport { report, automatic_membership, .. } = local.status(&logs).await;
         let condition = Condition::of(&report.groups, &[report.alarms, automatic_membership].concat());
         let condition = serde_json::json!(condition).to_string();
-        if let Some(Err(error)) = local.0.consensus.upgrade().map(|node| node.announce(condition)) {
+        if let Some(Err(error)) = local.context.consensus.upgrade().map(|node| node.announce(condition)) {
             tracing::error!(%error, "cannot announce this node's status to its peers");
         }
         sleep(ANNOUNCEMENT_INTERVAL).await;
@@ -134,7 +134,7 @@ struct Voting {
 impl Voting {
     /// The free and the used bytes.
     fn disk(&self) -> (u64, u64) {
-        let space = self.local.0.prober.platform.disk_space(&self.data_dir);
+        let space = self.local.context.prober.platform.disk_space(&self.data_dir);
         space.map_or((0, 0), |disk| (disk.free, disk.total.saturating_sub(disk.free)))
     }
 }
@@ -153,7 +153,7 @@ impl Running for Voting {
 
     /// A restored cluster serves once a majority votes. That must take a second copy of the data.
     async fn may_vote(&self) {
-        let copies = self.local.0.initial_members.len().div_ceil(2);
+        let copies = self.local.context.initial_members.len().div_ceil(2);
         for group in &self.logs.0 {
             let _ = group.membership().wait_for(|now| now.voters().count() >= copies).await;
         }
@@ -167,6 +167,6 @@ impl Running for Voting {
     async fn metrics(&self, to: &mut Exposition) {
         to.family("paxos_server_disk_free_bytes", Kind::Gauge, "Free space on the data directory's disk");
         to.value(&[], self.disk().0);
-        Certificates::expose(self.local.0.certificates.as_ref(), to, CERTIFICATE_METRICS);
+        Certificates::expose(self.local.context.certificates.as_ref(), to, CERTIFICATE_METRICS);
     }
 }

@@ -100,7 +100,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
         let is_sharded = state.shards() > 0;
         let reopen =
             move |group| Ok(open(&if is_sharded { root.shard(group) } else { root.clone() })?.into_machine());
-        let draining = Draining(starting.local.0.state.watch());
+        let draining = Draining(starting.local.context.state.watch());
         let (replica, replicas) = if let State::Sharded { count, open, connect, announce } = state {
             announce(&starting.node).map_err(StartError::Consensus)?;
             let replicas = start_shards(starting, data, open).await?;
@@ -113,11 +113,12 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
             };
             let mut opened = opened.expect("`open` precedes `start`");
             if is_restored && starting.config.node.restore_reset_time {
-                opened.set_time_back_to(starting.local.0.prober.platform.unix_time().as_millis() as u64);
+                opened
+                    .set_time_back_to(starting.local.context.prober.platform.unix_time().as_millis() as u64);
             }
             let started = opened.start(&starting.node, GROUP, origin).await;
             let (replica, serving) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
-            serving.group().admit_requests_while(starting.local.0.state.admission());
+            serving.group().admit_requests_while(starting.local.context.state.admission());
             end_watches_when(draining, &serving);
             (replica, Replicas::Single(serving))
         };

@@ -85,7 +85,7 @@ impl Host {
         let local = self.local.clone();
         let clients = self.clients.clone();
         tasks.spawn(async move {
-            local.0.state.wait_for(NodeState::admits_clients).await;
+            local.context.state.wait_for(NodeState::admits_clients).await;
             if let Err(why) = serving.prepare().await {
                 return local.halt(format_args!("group {group}: {why}"));
             }
@@ -140,11 +140,11 @@ impl ShardHost for Host {
 
     fn load(&self, group: GroupId, source: Source) -> Result<Self::Restored> {
         let machines = ReplayMachines::for_shard(Arc::clone(&self.open), self.data.clone(), group);
-        let loaded = machines.load(self.local.0.program, Some(group), source, &Startup::default());
+        let loaded = machines.load(self.local.context.program, Some(group), source, &Startup::default());
         remove(&self.data.scratch().root).map_err(Failure::error)?;
         let mut loaded = loaded?;
         if self.resets_time {
-            loaded.set_time_back_to(self.local.0.prober.platform.unix_time().as_millis() as u64);
+            loaded.set_time_back_to(self.local.context.prober.platform.unix_time().as_millis() as u64);
         }
         Ok(loaded)
     }

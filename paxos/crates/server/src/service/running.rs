@@ -65,7 +65,7 @@ impl RunningService {
 
     /// The replicas of the service's own state that vote, without those that are arriving or leaving.
     fn serving(&self) -> Vec<Arc<dyn Serving>> {
-        let own = self.local.0.owner.node;
+        let own = self.local.context.owner.node;
         let has_left = |replica: &Arc<dyn Serving>| {
             let membership = replica.group().membership();
             let now = membership.borrow();
@@ -87,7 +87,8 @@ impl RunningService {
     }
 
     fn connected_clients(&self) -> usize {
-        self.local.0.connections.load(Relaxed) + self.clients.as_ref().map_or(0, client::Server::connections)
+        self.local.context.connections.load(Relaxed)
+            + self.clients.as_ref().map_or(0, client::Server::connections)
     }
 
     /// The replica that the query `group=N` names, or the only one.
@@ -129,7 +130,7 @@ impl View for RunningService {
 
 #[async_trait]
 impl Running for RunningService {
-    async fn prepare(&self, LocalNode(node): &LocalNode) -> Result<()> {
+    async fn prepare(&self, LocalNode { context: node, .. }: &LocalNode) -> Result<()> {
         node.startup.begin("waiting for a majority of the initial members to have the data", 0);
         node.state.wait_for(NodeState::admits_clients).await;
         node.startup.begin("catching up with a leader, and running any migrations", 0);
@@ -155,7 +156,7 @@ impl Running for RunningService {
         }
         report.level = active.try_into().unwrap_or(u16::MAX);
         report.level_obstacle =
-            (active < own && own > 1 && self.local.0.state.get().stage != Stage::Starting).then(|| {
+            (active < own && own > 1 && self.local.context.state.get().stage != Stage::Starting).then(|| {
                 format!("version {own} of the service becomes active once all members are up and run it")
             });
         report.clients = self.connected_clients();
@@ -167,7 +168,7 @@ impl Running for RunningService {
 
     async fn metrics(&self, to: &mut Exposition) {
         let mut gauges = BTreeMap::<_, u64>::new();
-        let free = self.local.0.observations.borrow().disk.0;
+        let free = self.local.context.observations.borrow().disk.0;
         let own = [
             (
                 "paxos_server_connected_clients",
@@ -185,7 +186,7 @@ impl Running for RunningService {
             to.family(name, Kind::Gauge, help);
             to.value(&[], value);
         }
-        Certificates::expose(self.local.0.certificates.as_ref(), to, CERTIFICATE_METRICS);
+        Certificates::expose(self.local.context.certificates.as_ref(), to, CERTIFICATE_METRICS);
     }
 
     fn routes(self: Arc<Self>, standard: Router) -> Router {
@@ -199,7 +200,7 @@ impl Running for RunningService {
                 post(async |State(service), RawQuery(query)| save_backup(service, query, true).await),
             )
             .route("/sql/{operation}", post(operate));
-        let Some(http) = self.local.0.http.clone() else { return standard };
+        let Some(http) = self.local.http.as_deref().cloned() else { return standard };
         standard.merge(administration(&http, own.with_state(self)))
     }
 }
@@ -224,7 +225,7 @@ async fn save_backup(
     may_rescue: bool,
 ) -> Result<Body, HttpError> {
     let replica = service.select(query.as_deref())?;
-    let node = &*service.local.0;
+    let node = &*service.local.context;
     if let Some(alarm) = replica.alarm() {
         return Err(unavailable(alarm));
     }
