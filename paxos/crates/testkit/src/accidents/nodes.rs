@@ -193,7 +193,8 @@ impl<'a> Nodes<'a> {
     pub(super) fn is_stuck(&self) -> bool {
         let log = self.log();
         let rebuilds_itself = self.origin == Origin::Sharded && log.contains("quarantined");
-        let needs_peers = log.contains("from peers") && log.contains("started node=");
+        let is_damaged = log.contains("from peers") || log.contains("no peer can repair it");
+        let needs_peers = is_damaged && log.contains("started node=");
         log.contains("cannot open a stored replica")
             || log.contains("group halted") && !rebuilds_itself
             || self.origin == Origin::Alone && needs_peers
