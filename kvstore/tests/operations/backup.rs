@@ -404,6 +404,23 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
 }
 
 #[test]
+fn the_size_of_a_backup_includes_collections_with_and_without_a_ttl() {
+    let cluster = Cluster::start(1, &[]);
+    let directory = tempfile::tempdir().expect("a directory");
+    let size = |name: &str| {
+        let file = directory.path().join(name);
+        save(&cluster, 1, &file);
+        Reader::open(fs::File::open(file).expect("a file")).expect("a backup").header().bytes()
+    };
+    let mut client = cluster.connect(1);
+    redis::cmd("RPUSH").arg("jobs").arg(jobs()).exec(&mut client).expect("a list");
+    let before = size("before");
+    assert!(before >= 200_000, "{before}");
+    redis::cmd("SET").arg(&["a", "b", "EX", "9999"]).exec(&mut client).expect("a string");
+    assert_eq!(size("after"), before + 2);
+}
+
+#[test]
 fn concurrent_backups_are_limited() {
     let cluster = Cluster::start(1, &[]);
     // Store more data than a backup can buffer, so that it stays in progress while its client does not read.
