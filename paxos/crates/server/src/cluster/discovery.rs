@@ -1,6 +1,6 @@
 //! Finds other nodes by asking peer addresses for their introduction.
 
-use std::{collections::BTreeSet, io::ErrorKind::TimedOut, time::Duration};
+use std::{collections::BTreeSet, io::ErrorKind::TimedOut, net::SocketAddr, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
 use paxos::{ClusterId, NodeId, storage::Owner, transport::Peer};
@@ -94,10 +94,15 @@ async fn resolve(seeds: &[String]) -> BTreeSet<String> {
     let resolve = |seed| async move {
         let resolved = tokio::net::lookup_host(seed).await;
         let resolved = resolved.inspect_err(|error| tracing::debug!(seed, %error, "cannot resolve a seed"));
-        resolved.map(|addresses| addresses.map(|address| address.to_string()).collect::<Vec<_>>())
+        resolved.map(|addresses| targets(String::as_str(seed), &addresses.collect()))
     };
     let resolved = join_all(seeds.iter().map(resolve)).await;
     resolved.into_iter().flatten().flatten().collect()
+}
+
+/// The name of a single address stays a name, for which its certificate may be valid.
+fn targets(seed: &str, addresses: &BTreeSet<SocketAddr>) -> Vec<String> {
+    if addresses.len() == 1 { vec![seed.into()] } else { addresses.iter().map(ToString::to_string).collect() }
 }
 
 /// Probes every address behind `seeds`, and the seeds themselves: a certificate may be valid only for a name.
@@ -126,4 +131,17 @@ pub(crate) async fn find_peers(prober: &Prober, seeds: &[String], own: Owner) ->
         }
     }
     Vec::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_name_with_several_addresses_is_replaced_by_them() {
+        let of =
+            |addresses: &[&str]| targets("db:1", &addresses.iter().map(|it| it.parse().unwrap()).collect());
+        assert_eq!(of(&["10.0.0.1:1"]), ["db:1"]);
+        assert_eq!(of(&["10.0.0.1:1", "10.0.0.2:1"]), ["10.0.0.1:1", "10.0.0.2:1"]);
+    }
 }
