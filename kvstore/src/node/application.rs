@@ -78,7 +78,8 @@ impl Application for Store {
     fn exposure(&self) -> Exposure {
         let config = &self.config;
         let mut ports = Exposure::default();
-        ports.has_password = !config.server.access.password.0.is_empty();
+        let access = &config.server.access;
+        ports.has_password = access.protected_mode || !access.password.0.is_empty();
         ports.add("--resp", config.resp.as_ref());
         ports.add("--sentinel", config.sentinel.as_ref());
         let advertised = config.advertise_tls_resp.as_ref().or(config.advertise_resp.as_ref());

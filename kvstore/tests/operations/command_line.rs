@@ -48,6 +48,15 @@ fn config_check_rejects_what_serve_rejects_with_the_same_message() {
 }
 
 #[test]
+fn config_check_warns_of_an_open_peer_port_in_protected_mode() {
+    for is_protected in [false, true] {
+        let settings = format!("{NODE}peer = '0.0.0.0:1'\nprotected-mode = {is_protected}");
+        let notes = stderr(&with_file(&settings, &["config", "check"]));
+        assert_eq!(notes.contains("the peer port needs no password"), is_protected, "{notes}");
+    }
+}
+
+#[test]
 fn config_check_accepts_a_file_that_all_nodes_share() {
     assert!(with_file(NODE, &["config", "check"]).status.success());
     let shared = with_file("cluster = '2=127.0.0.1:1,3=127.0.0.1:2'", &["config", "check"]);
