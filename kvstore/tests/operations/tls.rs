@@ -243,6 +243,50 @@ fn a_node_adopts_only_as_much_of_a_new_ca_as_its_peer_accepts() {
     }
 }
 
+#[test]
+fn a_peer_that_returns_with_another_ca_raises_an_alarm() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let sets = ["old", "new"].map(|name| directory.path().join(name));
+    let mut cluster = Cluster::new(2, &[]);
+    let start = |cluster: &mut Cluster, node, set: &Path| {
+        cluster.flags = [flags(set, "node-1"), vec!["--tls-peers=require".into()]].concat();
+        cluster.start_node(node);
+    };
+    let expect = |cluster: &Cluster, is_raised| {
+        eventually("the alarm of node 2 is current", || {
+            signal(cluster.pid(2), "-HUP");
+            let alarms = cluster.status(2).map_err(|error| error.to_string())?["alarms"].to_string();
+            let is_named = alarms.contains("cannot connect to node 1 (TLS handshake failed");
+            if is_named == is_raised { Ok(()) } else { Err(alarms) }
+        });
+    };
+    sets.iter().for_each(|set| certificates(set));
+    [1, 2].into_iter().for_each(|node| start(&mut cluster, node, &sets[0]));
+    [1, 2].into_iter().for_each(|node| cluster.wait_until_it_reads(node));
+    for (set, is_raised) in [(&sets[1], true), (&sets[0], false)] {
+        cluster.kill(1);
+        start(&mut cluster, 1, set);
+        expect(&cluster, is_raised);
+    }
+}
+
+#[test]
+fn config_check_warns_of_a_certificate_that_clients_reject_on_a_loopback_address() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let set = directory.path().join("set");
+    let file = directory.path().join("kvstore.toml");
+    certificates(&set);
+    for (host, is_rejected) in [(HOST.to_string(), false), ("127.9.9.9".into(), true)] {
+        let set = set.display();
+        let settings = format!(
+            "id = 1\ncluster = '1={HOST}:1'\ntls-resp = '{host}:2'\ntls-cert = '{set}/node-1.crt'\ntls-key = '{set}/node-1.key'"
+        );
+        std::fs::write(&file, settings).expect("a file");
+        let text = output_text(&run(&["config", "check", &file.display().to_string()]));
+        assert!(text.contains("is valid") && text.contains("will reject") == is_rejected, "{text}");
+    }
+}
+
 /// Sends a command to a plaintext or TLS endpoint and formats the reply.
 fn answer(endpoint: &str, words: &str) -> Result<String, String> {
     let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();

@@ -155,6 +155,9 @@ pub(crate) fn describe(error: &Error) -> String {
         Error::InvalidCertificate(CertificateError::Other(cause)) if cause.0.is::<TlsError>() => {
             cause.0.to_string()
         }
+        Error::InvalidCertificate(CertificateError::Other(cause)) => {
+            format!("the other side's certificate is invalid: {}", cause.0)
+        }
         Error::AlertReceived(AlertDescription::CertificateUnknown) => {
             "the other side rejected this side's certificate; its log has the reason".into()
         }

@@ -154,7 +154,7 @@ impl Credentials {
     /// Makes a reload preserve that clients can connect to `host`. Fails if they cannot do so now.
     #[doc(hidden)]
     pub fn require_host(&self, host: &str) -> Result<(), TlsError> {
-        let requirements = [Requirement::ServerAuth, Requirement::Host(host.into())];
+        let requirements = [Requirement::Dates, Requirement::ServerAuth, Requirement::Host(host.into())];
         self.require(requirements.clone());
         requirements.iter().try_for_each(|it| self.check(&self.current(), it))
     }

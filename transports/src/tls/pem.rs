@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer,
+    pem::{Error, PemObject},
+};
 
 use super::{certificate::Certificate, defect::quoted};
 use crate::socket::TlsError;
@@ -17,6 +20,9 @@ pub(super) fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDe
             quoted(path)
         ))),
         Ok(_) => Err(TlsError(format!("{} contains no PEM certificate", path.display()))),
+        Err(Error::MissingSectionEnd { .. }) => {
+            Err(TlsError(format!("{} is incomplete: a certificate has no END line", path.display())))
+        }
         Err(error) => Err(TlsError(format!("{} is damaged: {error}", path.display()))),
     }
 }
@@ -46,6 +52,13 @@ fn normalize(text: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_truncated_file_is_called_incomplete() {
+        let pem = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
+        let error = certificates("node.crt".as_ref(), &pem.as_bytes()[..pem.len() / 2]).unwrap_err();
+        assert_eq!(error.to_string(), "node.crt is incomplete: a certificate has no END line");
+    }
 
     #[test]
     fn a_bundle_has_all_its_certificates_however_its_parts_were_saved() {

@@ -91,13 +91,18 @@ impl Verifier {
             return error;
         };
         let reissue = |defect: Defect| defect.explain(&certificate, None, host);
+        let in_chain = |problem| TlsError(format!("an intermediate certificate of the other side {problem}"));
         let wrong_usage = if host.is_some() { Defect::NoServerAuth } else { Defect::NoClientAuth };
         let advice = match cause {
             _ if certificate.is_version_1() => reissue(Defect::Version1),
             CertificateError::NotValidForNameContext { .. } if !certificate.has_alt_names() => {
                 reissue(Defect::NoAltNames)
             }
+            CertificateError::InvalidPurposeContext { .. } if certificate.allows(purpose(host)) => {
+                in_chain("has an extendedKeyUsage that excludes serverAuth or clientAuth")
+            }
             CertificateError::InvalidPurposeContext { .. } => reissue(wrong_usage),
+            CertificateError::ExpiredContext { time, .. } if certificate.is_valid_at(*time) => in_chain("has expired"),
             CertificateError::UnsupportedSignatureAlgorithmContext { .. } => reissue(Defect::SignatureAlgorithm),
             CertificateError::Other(_) if certificate.is_ca() && !self.is_in_ca_file(der) => TlsError(
                 "the other side's certificate is self-signed or is a CA certificate; to trust it, add it to the CA file".into(),
@@ -202,8 +207,8 @@ mod tests {
     use std::time::Duration;
 
     use rcgen::{
-        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, KeyPair,
-        NameConstraints, date_time_ymd,
+        BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
+        KeyPair, NameConstraints, date_time_ymd,
     };
 
     use super::*;
@@ -220,6 +225,34 @@ mod tests {
 
     fn self_signed(params: &CertificateParams) -> CertificateDer<'static> {
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone()
+    }
+
+    #[test]
+    fn a_defect_of_an_intermediate_certificate_is_not_blamed_on_the_node() {
+        let named = |name, mut params: CertificateParams| {
+            params.distinguished_name.push(DnType::CommonName, name);
+            params
+        };
+        let mut expired = params(&[]);
+        expired.not_after = date_time_ymd(2021, 1, 1);
+        let server_only = params(&[ExtendedKeyUsagePurpose::ServerAuth]);
+        for (middle, expected) in [(expired, "has expired"), (server_only, "has an extendedKeyUsage")] {
+            let [root_key, middle_key, key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+            let root = named("root", params(&[]));
+            let trusted = root.self_signed(&root_key).unwrap().der().clone();
+            let middle = named("middle", middle);
+            let intermediate = middle.signed_by(&middle_key, &Issuer::new(root, root_key)).unwrap();
+            let mut own = params(&[]);
+            own.is_ca = IsCa::NoCa;
+            let own = own.signed_by(&key, &Issuer::new(middle, middle_key)).unwrap();
+            #[allow(deprecated, reason = "the provider that `Credentials` uses")]
+            let provider = Arc::new(rustls::crypto::ring::default_provider());
+            let verifier = Verifier::new(vec![trusted], &provider).unwrap();
+            let now = UnixTime::since_unix_epoch(Duration::from_hours(55 * 365 * 24));
+            let error = verifier.verify_node(own.der(), &[intermediate.der().clone()], now).unwrap_err();
+            let text = crate::socket::describe(&error);
+            assert!(text.starts_with("an intermediate certificate") && text.contains(expected), "{text}");
+        }
     }
 
     #[test]

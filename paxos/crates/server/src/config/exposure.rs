@@ -6,7 +6,7 @@ use crate::{
     program::Program,
 };
 
-/// The ports on which an application serves clients, and whether they need a password.
+/// The ports on which an application serves clients, and whether remote ones need a password.
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 #[non_exhaustive]
@@ -72,7 +72,6 @@ impl Review<'_> {
             let address = if is_wildcard(address) { self.peer } else { address };
             if let Err(defect) = certificates.require_host(host(address))
                 && !is_wildcard(address)
-                && !is_loopback(address)
             {
                 warnings.push(format!("clients and joining nodes will reject this certificate at the advertised address: {defect}"));
             }

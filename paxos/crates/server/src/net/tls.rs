@@ -58,20 +58,26 @@ impl Certificates {
     /// until it is dropped. A node does this for its [`certificates`](crate::Config::certificates).
     #[doc(hidden)]
     pub async fn keep_current(&self) {
-        self.keep_current_with(|_| async { Vec::new() }).await;
+        self.keep_current_with(|_| async { Vec::new() }, || async { None }).await;
     }
 
-    /// `probe` connects to each peer with the given certificates.
-    pub(crate) async fn keep_current_with<F: Future<Output = Vec<FailedProbe>>>(
+    /// `probe` connects to each peer with the given certificates. `link_alarm` names a peer with which the current ones
+    /// fail.
+    pub(crate) async fn keep_current_with<
+        F: Future<Output = Vec<FailedProbe>>,
+        L: Future<Output = Option<String>>,
+    >(
         &self,
         probe: impl Fn(Self) -> F,
+        link_alarm: impl Fn() -> L,
     ) {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         let mut logged = Vec::new();
         let mut refusal = None;
+        let mut broken_link = None;
         let mut objectors = BTreeMap::new();
         loop {
-            *self.lock_problems() = refusal.into_iter().chain(self.defect()).collect();
+            *self.lock_problems() = refusal.into_iter().chain(self.defect().or(broken_link)).collect();
             let alarms = self.alarms();
             for alarm in alarms.iter().filter(|alarm| !logged.contains(*alarm)) {
                 tracing::warn!("{alarm}");
@@ -85,6 +91,7 @@ impl Certificates {
             if refusal.is_none() || self.defect().is_some() {
                 objectors.clear();
             }
+            broken_link = link_alarm().await;
         }
     }
 

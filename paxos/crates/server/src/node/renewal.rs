@@ -1,15 +1,17 @@
-//! Reloads a node's certificates, after it has tried them with its peers.
+//! Reloads a node's certificates after it has tried them with its peers, and reports links that fail because of TLS.
 //!
 //! Only a handshake shows which CAs a peer trusts. Open links would hide a mismatch until the next restart.
 
 use std::{io, time::Duration};
 
 use futures_util::future::join_all;
+use paxos::node::PeerHealth;
 
 use crate::{
     admin::LocalNode,
     config::Config,
     net::{Certificates, FailedProbe, PeerTls},
+    node_context::NodeContext,
 };
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,25 +21,52 @@ pub(super) async fn run(local: &LocalNode, config: &Config) {
     if config.peer_tls() == PeerTls::Off {
         return current.keep_current().await;
     }
-    current.keep_current_with(|candidate| probe(local, config, current, candidate)).await;
+    let peers = Peers { node: &local.context, config, current };
+    current.keep_current_with(|candidate| peers.probe(candidate), || peers.link_alarm()).await;
 }
 
-async fn probe(
-    LocalNode { context: local, .. }: &LocalNode,
-    config: &Config,
-    current: &Certificates,
-    candidate: Certificates,
-) -> Vec<FailedProbe> {
-    let connect = |certificates: &Certificates, address: String| {
-        let security = certificates.security(config.tls_peer_name.clone(), true).map_err(io::Error::other);
-        async move { local.prober.platform.who_is_at(&security?, &address, PROBE_TIMEOUT).await }
-    };
-    let candidate = &candidate;
-    let peers = local.consensus.upgrade().map(|node| node.peers()).unwrap_or_default();
-    let probes = peers.into_iter().map(|peer| async move {
-        let error = connect(candidate, peer.address.clone()).await.err()?;
-        let accepts_current = connect(current, peer.address).await.is_ok();
-        Some(FailedProbe { node: peer.node, error, accepts_current })
-    });
-    join_all(probes).await.into_iter().flatten().collect()
+struct Peers<'a> {
+    node: &'a NodeContext,
+    config: &'a Config,
+    current: &'a Certificates,
+}
+
+impl Peers<'_> {
+    async fn probe(&self, candidate: Certificates) -> Vec<FailedProbe> {
+        let candidate = &candidate;
+        let probes = self.all().into_iter().map(|peer| async move {
+            let error = self.connect(candidate, &peer).await.err()?;
+            let accepts_current = self.connect(self.current, &peer).await.is_ok();
+            Some(FailedProbe { node: peer.node, error, accepts_current })
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    /// A peer that was down during a renewal could not object to it.
+    async fn link_alarm(&self) -> Option<String> {
+        if self.config.peer_tls() != PeerTls::Require {
+            return None;
+        }
+        let probes = self.all().into_iter().filter(|peer| !peer.connected).map(|peer| async move {
+            let error = self.connect(self.current, &peer).await.err()?;
+            // Any other kind means that the peer is down or unreachable.
+            (error.kind() == io::ErrorKind::InvalidData).then(|| {
+                format!(
+                    "it cannot connect to node {} ({error}); compare the TLS files of both nodes",
+                    peer.node
+                )
+            })
+        });
+        join_all(probes).await.into_iter().flatten().next()
+    }
+
+    fn all(&self) -> Vec<PeerHealth> {
+        self.node.consensus.upgrade().map(|node| node.peers()).unwrap_or_default()
+    }
+
+    async fn connect(&self, certificates: &Certificates, peer: &PeerHealth) -> io::Result<()> {
+        let security =
+            certificates.security(self.config.tls_peer_name.clone(), true).map_err(io::Error::other)?;
+        self.node.prober.platform.who_is_at(&security, &peer.address, PROBE_TIMEOUT).await.map(drop)
+    }
 }
