@@ -96,7 +96,7 @@ fn the_printed_command_fixes_a_server_certificate() {
         files.issue(options, extensions);
         let address = free_address();
         let cluster = files.start(1, "old", &["--storage=memory", "--tls-resp", &address]);
-        assert_eq!(cluster.log(1).contains("reissue it with"), !extensions.contains("subjectAltName"));
+        assert_eq!(cluster.log(1).contains("reissue it with"), options != "-sha1");
         files.follow(&files.put(&address, "ca").unwrap_err());
         signal(cluster.pid(1), "-HUP");
         eventually("the new certificate is accepted", || files.put(&address, "ca"));
