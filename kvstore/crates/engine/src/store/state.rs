@@ -407,7 +407,7 @@ impl Store {
         if let Totals { keys, bytes, expiring_keys: 0 } = self.totals() {
             return (keys, bytes);
         }
-        let bytes = |record: &Record| record.contribution().bytes;
+        let bytes = |record: &Record| (record.key().len() + record.value_bytes()) as u64;
         self.records().fold((0, 0), |sum, (_, record)| (sum.0 + 1, sum.1 + bytes(record)))
     }
 
