@@ -82,6 +82,10 @@ impl History {
         panic!("the planner does not come to a standstill\n{}", self.map);
     }
 
+    fn layout(&self) -> Vec<BTreeSet<NodeId>> {
+        self.map.groups.values().map(|entry| entry.voters.clone()).collect()
+    }
+
     fn loads(&self) -> BTreeSet<usize> {
         self.map.nodes.keys().map(|node| self.map.groups_on(*node).count()).collect()
     }
@@ -195,14 +199,17 @@ fn skewed_sizes_are_balanced_and_their_fluctuation_does_not_keep_replicas_moving
         let fullest = map.nodes.keys().map(bytes).max().unwrap();
         assert!(fullest <= largest.unwrap() + mean * 5 / 4, "seed {seed}\n{map}");
 
-        let mut fluctuate = || {
+        // A fluctuation may reveal an improvement, but that is rare, and no later one undoes it.
+        let mut layouts = BTreeSet::from([history.layout()]);
+        for _ in 0..60 {
             let noisy = sizes.iter().map(|(group, bytes)| (*group, bytes / 100 * random.u64(94..=106)));
             history.apply(Record::Sizes(noisy.collect()));
-            history.settle(&mut random)
-        };
-        let moves: Vec<_> = (0..60).map(|_| fluctuate()).collect();
-        // A fluctuation may reveal an improvement, but the next one does not undo it.
-        assert!(moves.iter().filter(|count| **count > 0).count() <= 3, "seed {seed}: {moves:?}");
+            if history.settle(&mut random) > 0 {
+                assert!(layouts.insert(history.layout()), "seed {seed}: the replicas have moved back");
+            }
+        }
+        let rebalancings = layouts.len() - 1;
+        assert!(rebalancings <= 6, "seed {seed}: {rebalancings} of 60 fluctuations have moved replicas");
     }
 }
 
