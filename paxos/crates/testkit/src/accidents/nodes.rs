@@ -207,6 +207,11 @@ impl<'a> Nodes<'a> {
                 began.elapsed() < TIMEOUT && !(node == self.victim && self.has_exited()),
                 "node {node} does not become ready"
             );
+            // The kills before and after a refusal can interrupt the same command, which then looks like poison.
+            if node == self.victim && self.log().contains("the process died there 2 times") {
+                self.stop(true);
+                self.restart();
+            }
             thread::sleep(POLL_INTERVAL);
         }
     }
