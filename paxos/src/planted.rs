@@ -69,6 +69,7 @@ bugs! {
     SlowLeaderStays,
     StalledLeaderStays,
     StepIsNoOutage,
+    StepIsRecordedAtOnce,
     TimeFollowsWallClocks,
     TimeIsNotShared,
     TimerDoesNotHoldCommands,

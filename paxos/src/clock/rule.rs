@@ -143,6 +143,11 @@ impl Clock {
         self.stepped_to
     }
 
+    /// Whether a peer's latest report precedes the last step.
+    pub(crate) fn has_peer_before_step(&self) -> bool {
+        self.reports.values().any(|received| received.stepped_to < self.stepped_to)
+    }
+
     pub(crate) const fn skipped(&self) -> Micros {
         self.skipped
     }

@@ -108,6 +108,10 @@ impl ClusterClock {
         self.0.time.steps.subscribe()
     }
 
+    pub(crate) fn has_peer_before_step(&self) -> bool {
+        self.0.time.rule().has_peer_before_step()
+    }
+
     /// The first command need not wait for the next heartbeat.
     fn read(&self, ask: impl Fn(&Clock, Reading) -> Option<Micros>) -> Option<Micros> {
         self.0.time.read(&ask).or_else(|| {

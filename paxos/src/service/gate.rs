@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// How often the peers' announcements are checked while something waits for them.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long commands are deferred for a member that has announced no version, because it may be starting.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);

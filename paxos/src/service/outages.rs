@@ -3,16 +3,21 @@
 //! A group's *uptime* is its time minus its downtime, so it stands still during an outage. The record of an outage carries the
 //! uptime at its beginning, and therefore has the same effect however often it is repeated.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use tokio::time::{Instant, sleep};
 
 use super::{
     format::{Uptime, raise_after},
-    gate::Gate,
+    gate::{Gate, POLL_INTERVAL},
 };
 use crate::{
     planted::{self, Bug},
     types::Ballot,
 };
+
+/// How long the record of a step waits for a peer, which may be down.
+const MAX_PEER_WAIT: Duration = Duration::from_secs(1);
 
 /// Publishes the uptime at which each leader was last heard, in case this node succeeds it.
 pub(super) async fn note_lost_leaders(gate: &Gate) {
@@ -53,8 +58,23 @@ pub(super) async fn record_steps(gate: &Gate) {
         skipped_ms = moment.skipped_ms;
         if state.version > 0 && gate.group.is_leader() && !planted::is(Bug::StepIsNoOutage) {
             let uptime = Uptime::AtLeast(gate.uptime_ms(began_ms));
-            // If this fails, the next leader's record includes the step.
-            let _ = gate.group.propose_urgently(raise_after(uptime, state.version, moment.now_ms)).await;
+            wait_until_peers_have_stepped(gate).await;
+            if let Some(end) = gate.moment().filter(|_| gate.group.is_leader()) {
+                // If this fails, the next leader's record includes the step.
+                let _ = gate.group.propose_urgently(raise_after(uptime, state.version, end.now_ms)).await;
+            }
         }
+    }
+}
+
+/// A peer that has not stepped stamps commands with the old time. After the record, those would get the record's time, which
+/// precedes their arrival, so their leases would end early.
+async fn wait_until_peers_have_stepped(gate: &Gate) {
+    let deadline = Instant::now() + MAX_PEER_WAIT;
+    while gate.clock.has_peer_before_step()
+        && Instant::now() < deadline
+        && !planted::is(Bug::StepIsRecordedAtOnce)
+    {
+        sleep(POLL_INTERVAL).await;
     }
 }

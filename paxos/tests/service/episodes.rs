@@ -41,6 +41,7 @@ pub(crate) enum Episode {
         millis: i64,
         seconds: u32,
     },
+    Step,
     Handovers,
     WrongState(Divergence),
 }
@@ -86,6 +87,7 @@ impl Episode {
                 wrong_clocks(cluster, shard, nodes, millis, seconds).await;
             }
             Self::WrongState(kind) => kind.run(cluster, shard).await,
+            Self::Step => step(cluster, shard).await,
             Self::Handovers => handovers(cluster, shard).await,
         }
     }
@@ -352,6 +354,29 @@ async fn wrong_clocks(cluster: &Arc<Cluster>, shard: GroupId, nodes: u64, millis
         assert!(is_true(clock.calendar_ms()), "node {node} has a wrong date: {:?}", clock.alarms());
         assert!(is_true(clock.now_ms()) || !clock.alarms().is_empty(), "node {node} raises no alarm");
     }
+}
+
+/// A call arrives while the nodes step, one after the other, to clocks that have been ahead for a minute.
+async fn step(cluster: &Arc<Cluster>, shard: GroupId) {
+    // Nodes that have started together would step together.
+    let releases = cluster.releases.lock().unwrap().clone();
+    for (node, release) in releases {
+        sleep(fastrand::u32(..100) * MILLISECOND).await;
+        restart(cluster, node, release).await;
+        cluster.recover().await;
+    }
+    cluster.hardware.values().for_each(|hardware| _ = hardware.clock_error.send_replace(10_000));
+    sleep(59 * SECOND).await;
+    let before = Mark::take(cluster, shard).await;
+    let has_stepped = |node| cluster.clock(node).now_ms().unwrap() > true_time_ms() + 5_000;
+    while !cluster.nodes().into_iter().any(has_stepped) {
+        sleep(MILLISECOND).await;
+    }
+    sleep(50 * MILLISECOND).await;
+    let during = Mark::take(cluster, shard).await;
+    sleep(2 * SECOND).await;
+    during.check_since(&before, SECOND);
+    Mark::take(cluster, shard).await.check_since(&during, SECOND);
 }
 
 async fn handovers(cluster: &Arc<Cluster>, shard: GroupId) {

@@ -160,6 +160,14 @@ fn a_lease_lasts_its_ttl_whatever_the_clocks_do() {
 
 #[test]
 #[ignore = "slow"]
+fn a_lease_that_begins_during_a_step_lasts_its_ttl() {
+    for seed in search::seeds(0..12) {
+        run(seed, vec![Episode::Step]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn handovers_do_not_keep_a_lease_alive() {
     search_with(&[Episode::Handovers]);
 }
