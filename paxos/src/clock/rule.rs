@@ -38,6 +38,8 @@ pub(crate) struct Clock {
     logged: Micros,
     /// Where the last step of any node has ended. A node that has missed it has no vote on the time.
     stepped_to: Micros,
+    /// Whether a running peer had yet to report that step at the last sample.
+    has_peer_before_step: bool,
     /// The sum of this node's steps.
     skipped: Micros,
     is_confirmed: bool,
@@ -143,9 +145,8 @@ impl Clock {
         self.stepped_to
     }
 
-    /// Whether a peer's latest report precedes the last step.
-    pub(crate) fn has_peer_before_step(&self) -> bool {
-        self.reports.values().any(|received| received.stepped_to < self.stepped_to)
+    pub(crate) const fn has_peer_before_step(&self) -> bool {
+        self.has_peer_before_step
     }
 
     pub(crate) const fn skipped(&self) -> Micros {
@@ -217,6 +218,8 @@ impl Clock {
             self.skipped += own.map_or(0, |own| (time - own.time).max(0));
             self.last_agreed_at = None;
         }
+        let mut reports = sample.peers.keys().filter_map(|peer| self.reports.get(peer));
+        self.has_peer_before_step = reports.any(|received| received.stepped_to < self.stepped_to);
         // Either of two medians may be the wrong one.
         let date = sample
             .medians

@@ -26,13 +26,13 @@ pub struct ClusterClock(Opaque<Arc<Liveness>>);
 
 /// Cluster time and its steps at one instant.
 #[derive(Clone, Copy)]
-#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub(crate) struct Moment {
     pub(crate) now_ms: u64,
     /// Where the last step has ended.
     pub(crate) stepped_to_ms: u64,
     /// The sum of this node's steps.
     pub(crate) skipped_ms: u64,
+    pub(crate) has_peer_before_step: bool,
 }
 
 impl Node {
@@ -94,6 +94,7 @@ impl ClusterClock {
                     now_ms: millis(rule.now(reading)?),
                     stepped_to_ms: millis(rule.stepped_to()),
                     skipped_ms: millis(rule.skipped()),
+                    has_peer_before_step: rule.has_peer_before_step(),
                 })
             })
         };
@@ -106,10 +107,6 @@ impl ClusterClock {
 
     pub(crate) fn steps(&self) -> watch::Receiver<()> {
         self.0.time.steps.subscribe()
-    }
-
-    pub(crate) fn has_peer_before_step(&self) -> bool {
-        self.0.time.rule().has_peer_before_step()
     }
 
     /// The first command need not wait for the next heartbeat.

@@ -244,8 +244,8 @@ impl Term {
 
     /// Repeats the raise, which has no other effect in any release.
     async fn record_availability(&mut self, uptime: Uptime) -> Result<(), Obstacle> {
+        let now_ms = outages::end_of_outage(&self.gate).await.ok_or_else(Obstacle::unknown_time)?;
         let version = *self.gate.active_version.borrow();
-        let now_ms = self.gate.moment().ok_or_else(Obstacle::unknown_time)?.now_ms;
         self.clock_ms = Some(now_ms);
         self.outage = None;
         self.commit(raise_after(uptime, version, now_ms)).await.inspect_err(|_| self.outage = Some(uptime))

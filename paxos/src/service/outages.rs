@@ -3,21 +3,23 @@
 //! A group's *uptime* is its time minus its downtime, so it stands still during an outage. The record of an outage carries the
 //! uptime at its beginning, and therefore has the same effect however often it is repeated.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::sync::atomic::Ordering::Relaxed;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::{
     format::{Uptime, raise_after},
     gate::{Gate, POLL_INTERVAL},
+    published::STEP_TIMEOUT_MS,
 };
 use crate::{
+    node::Moment,
     planted::{self, Bug},
     types::Ballot,
 };
 
-/// How long the record of a step waits for a peer, which may be down.
-const MAX_PEER_WAIT: Duration = Duration::from_secs(1);
+/// How long after a step a record waits for the peers. It must commit before the commands stop waiting for it.
+const MAX_PEER_WAIT_MS: u64 = STEP_TIMEOUT_MS - 1_000;
 
 /// Publishes the uptime at which each leader was last heard, in case this node succeeds it.
 pub(super) async fn note_lost_leaders(gate: &Gate) {
@@ -58,23 +60,27 @@ pub(super) async fn record_steps(gate: &Gate) {
         skipped_ms = moment.skipped_ms;
         if state.version > 0 && gate.group.is_leader() && !planted::is(Bug::StepIsNoOutage) {
             let uptime = Uptime::AtLeast(gate.uptime_ms(began_ms));
-            wait_until_peers_have_stepped(gate).await;
-            if let Some(end) = gate.moment().filter(|_| gate.group.is_leader()) {
+            if let Some(end_ms) = end_of_outage(gate).await.filter(|_| gate.group.is_leader()) {
                 // If this fails, the next leader's record includes the step.
-                let _ = gate.group.propose_urgently(raise_after(uptime, state.version, end.now_ms)).await;
+                let _ = gate.group.propose_urgently(raise_after(uptime, state.version, end_ms)).await;
             }
         }
     }
 }
 
-/// A peer that has not stepped stamps commands with the old time. After the record, those would get the record's time, which
-/// precedes their arrival, so their leases would end early.
-async fn wait_until_peers_have_stepped(gate: &Gate) {
-    let deadline = Instant::now() + MAX_PEER_WAIT;
-    while gate.clock.has_peer_before_step()
-        && Instant::now() < deadline
-        && !planted::is(Bug::StepIsRecordedAtOnce)
-    {
+/// The time for the record of an outage, or `None` if cluster time is unknown.
+///
+/// Waits until the running peers have stepped. Otherwise they would stamp commands with the old time, and those would get the
+/// time of the record, which precedes their arrival, so their leases would end early.
+pub(super) async fn end_of_outage(gate: &Gate) -> Option<u64> {
+    loop {
+        let Moment { now_ms, stepped_to_ms, has_peer_before_step, .. } = gate.moment()?;
+        if !has_peer_before_step
+            || stepped_to_ms + MAX_PEER_WAIT_MS <= now_ms
+            || planted::is(Bug::StepIsRecordedAtOnce)
+        {
+            return Some(now_ms);
+        }
         sleep(POLL_INTERVAL).await;
     }
 }

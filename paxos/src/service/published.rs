@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// How long commands wait for the leader to record a step of cluster time. Release 0.2.4 records none.
-const STEP_TIMEOUT_MS: u64 = 5_000;
+pub(super) const STEP_TIMEOUT_MS: u64 = 5_000;
 
 #[derive(Default)]
 pub(super) struct Published {

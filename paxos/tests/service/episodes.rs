@@ -8,7 +8,7 @@ use paxos::{
 };
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
 use crate::{
@@ -41,7 +41,7 @@ pub(crate) enum Episode {
         millis: i64,
         seconds: u32,
     },
-    Step,
+    Step(DuringStep),
     Handovers,
     WrongState(Divergence),
 }
@@ -87,7 +87,7 @@ impl Episode {
                 wrong_clocks(cluster, shard, nodes, millis, seconds).await;
             }
             Self::WrongState(kind) => kind.run(cluster, shard).await,
-            Self::Step => step(cluster, shard).await,
+            Self::Step(event) => step(cluster, shard, event).await,
             Self::Handovers => handovers(cluster, shard).await,
         }
     }
@@ -309,8 +309,14 @@ struct Mark {
 
 impl Mark {
     async fn take(cluster: &Cluster, shard: GroupId) -> Self {
+        Self::take_at(cluster, shard, None).await
+    }
+
+    async fn take_at(cluster: &Cluster, shard: GroupId, node: Option<u64>) -> Self {
         let take = async || {
-            let caller = fastrand::choice(cluster.locals(shard).into_values())?;
+            let mut locals = cluster.locals(shard);
+            locals.retain(|local, _| node.is_none_or(|node| node == *local));
+            let caller = fastrand::choice(locals.into_values())?;
             let sent = Instant::now();
             caller.handle.call(&Command::Needs { version: 1 }).await.ok()?;
             let uptime = Duration::from_millis(caller.handle.query(&Query::Uptime).await.ok()?);
@@ -356,27 +362,69 @@ async fn wrong_clocks(cluster: &Arc<Cluster>, shard: GroupId, nodes: u64, millis
     }
 }
 
-/// A call arrives while the nodes step, one after the other, to clocks that have been ahead for a minute.
-async fn step(cluster: &Arc<Cluster>, shard: GroupId) {
-    // Nodes that have started together would step together.
-    let releases = cluster.releases.lock().unwrap().clone();
-    for (node, release) in releases {
-        sleep(fastrand::u32(..100) * MILLISECOND).await;
-        restart(cluster, node, release).await;
-        cluster.recover().await;
-    }
+/// What happens while the nodes step, one after the other, to clocks that have been ahead for a minute.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DuringStep {
+    /// The leader has stepped, and a follower that has not gets a call.
+    Call,
+    /// Likewise, but that follower receives nothing for a while.
+    Silence,
+    /// Likewise, but the node that steps first then becomes the leader.
+    Handover,
+    /// The leader gets a call, and a follower is down.
+    DeadFollower,
+    /// The leader gets a call, and a follower never learns of the step.
+    LastingSilence,
+}
+
+async fn step(cluster: &Arc<Cluster>, shard: GroupId, event: DuringStep) {
+    let replicas: Vec<_> = cluster.locals(shard).into_keys().collect();
+    let [first, second, last] = replicas.try_into().unwrap();
+    let (node, limit) = match event {
+        DuringStep::Call | DuringStep::Handover => (last, SECOND / 2),
+        DuringStep::Silence => (last, 2 * SECOND),
+        DuringStep::DeadFollower => (first, SECOND / 2),
+        DuringStep::LastingSilence => (first, 9 * SECOND / 2),
+    };
+    let began = Instant::now();
     cluster.hardware.values().for_each(|hardware| _ = hardware.clock_error.send_replace(10_000));
-    sleep(59 * SECOND).await;
-    let before = Mark::take(cluster, shard).await;
-    let has_stepped = |node| cluster.clock(node).now_ms().unwrap() > true_time_ms() + 5_000;
-    while !cluster.nodes().into_iter().any(has_stepped) {
+    // A restart makes a node count the minute again.
+    let releases = cluster.releases.lock().unwrap().clone();
+    for (node, release) in releases.into_iter().filter(|(node, _)| *node != first) {
+        sleep(fastrand::u32(3_000..4_000) * MILLISECOND).await;
+        restart(cluster, node, release).await;
+    }
+    sleep_until(began + 55 * SECOND).await;
+    if matches!(event, DuringStep::DeadFollower) {
+        cluster.kill(last).await;
+    }
+    sleep_until(began + 58 * SECOND).await;
+    elect(cluster, shard, if matches!(event, DuringStep::Handover) { second } else { first }).await;
+    sleep_until(began + 59_900 * MILLISECOND).await;
+    // This also opens the session, so that the next call is stamped at once.
+    let before = Mark::take_at(cluster, shard, Some(node)).await;
+    if matches!(event, DuringStep::Silence | DuringStep::LastingSilence) {
+        cluster.nodes().into_iter().for_each(|node| cluster.network.cut_one_way(NodeId(node), NodeId(last)));
+    }
+    while cluster.clock(first).now_ms().unwrap() < true_time_ms() + 5_000 {
         sleep(MILLISECOND).await;
     }
-    sleep(50 * MILLISECOND).await;
-    let during = Mark::take(cluster, shard).await;
+    if matches!(event, DuringStep::Handover) {
+        elect(cluster, shard, first).await;
+    }
+    sleep(30 * MILLISECOND).await;
+    let heal = async {
+        if matches!(event, DuringStep::Silence) {
+            sleep(100 * MILLISECOND).await;
+            cluster.network.heal();
+        }
+    };
+    let (during, ()) = tokio::join!(Mark::take_at(cluster, shard, Some(node)), heal);
+    let took = during.answered - during.sent;
+    assert!(took < limit, "the call takes {took:?}");
     sleep(2 * SECOND).await;
-    during.check_since(&before, SECOND);
-    Mark::take(cluster, shard).await.check_since(&during, SECOND);
+    during.check_since(&before, SECOND + limit);
+    Mark::take_at(cluster, shard, Some(first)).await.check_since(&during, SECOND);
 }
 
 async fn handovers(cluster: &Arc<Cluster>, shard: GroupId) {

@@ -28,7 +28,11 @@ use std::{thread, time::Duration};
 use paxos_testkit::search;
 use tokio::time::timeout;
 
-use self::{cluster::Cluster, divergence::Divergence, episodes::Episode};
+use self::{
+    cluster::Cluster,
+    divergence::Divergence,
+    episodes::{DuringStep, Episode},
+};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -161,8 +165,22 @@ fn a_lease_lasts_its_ttl_whatever_the_clocks_do() {
 #[test]
 #[ignore = "slow"]
 fn a_lease_that_begins_during_a_step_lasts_its_ttl() {
-    for seed in search::seeds(0..12) {
-        run(seed, vec![Episode::Step]);
+    for event in [DuringStep::Silence, DuringStep::Call] {
+        search_with(&[Episode::Step(event)]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_new_leader_also_waits_for_its_peers_to_step() {
+    search_with(&[Episode::Step(DuringStep::Handover)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_step_waits_for_no_dead_peer_and_not_long_for_a_silent_one() {
+    for event in [DuringStep::DeadFollower, DuringStep::LastingSilence] {
+        search_with(&[Episode::Step(event)]);
     }
 }
 
