@@ -271,6 +271,56 @@ fn a_peer_that_returns_with_another_ca_raises_an_alarm() {
 }
 
 #[test]
+fn a_tls_fault_precedes_the_alarm_for_the_link_that_it_breaks() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [old, new] = ["old", "new"].map(|name| directory.path().join(name));
+    [&old, &new].into_iter().for_each(|set| certificates(set));
+    let both = [&old, &new].map(|set| std::fs::read(set.join("ca.crt")).expect("a CA")).concat();
+    let mut cluster = Cluster::new(3, &[]);
+    let start = |cluster: &mut Cluster, node, set: &Path| {
+        cluster.flags = [flags(set, "node-1"), vec!["--tls-peers=require".into()]].concat();
+        cluster.start_node(node);
+    };
+    // Node 3 trusts only the old CA, so it reaches node 1 through node 2.
+    let relay = directory.path().join("relay");
+    std::fs::create_dir(&relay).expect("a directory");
+    for file in ["node-1.crt", "node-1.key"] {
+        std::fs::copy(old.join(file), relay.join(file)).expect("a copy");
+    }
+    [&new, &relay].into_iter().for_each(|set| std::fs::write(set.join("ca.crt"), &both).expect("a file"));
+    [(1, &relay), (2, &relay), (3, &old)].into_iter().for_each(|(node, set)| start(&mut cluster, node, set));
+    (1..=3).for_each(|node| cluster.wait_until_it_reads(node));
+    cluster.kill(1);
+    start(&mut cluster, 1, &new);
+    eventually("node 3 names the cause first", || {
+        signal(cluster.pid(3), "-HUP");
+        let alarms = cluster.status(3).map_err(|error| error.to_string())?["alarms"].to_string();
+        match (alarms.find("cannot connect to node 1 (TLS"), alarms.find("link to node 1 is broken")) {
+            (Some(cause), Some(effect)) if cause < effect => Ok(()),
+            _ => Err(alarms),
+        }
+    });
+}
+
+#[test]
+fn config_check_warns_of_a_certificate_or_ca_that_expires_soon() {
+    for (days, expected) in [("90", [false, false]), ("20", [false, true]), ("3", [true, true])] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let set = directory.path().join("set").display().to_string();
+        let file = directory.path().join("kvstore.toml");
+        assert!(run(&["certs", &set, "--nodes", &HOST.to_string(), "--days", days]).status.success());
+        let settings = format!(
+            "id = 1\ncluster = '1={HOST}:1'\ntls-peers = 'require'\ntls-ca = '{set}/ca.crt'\n\
+             tls-cert = '{set}/node-1.crt'\ntls-key = '{set}/node-1.key'"
+        );
+        std::fs::write(&file, settings).expect("a file");
+        let text = output_text(&run(&["config", "check", &file.display().to_string()]));
+        let warned = ["the TLS certificate expires", "--tls-ca expires"].map(|it| text.contains(it));
+        assert!(text.contains("is valid") && warned == expected, "{text}");
+    }
+}
+
+#[test]
 fn config_check_warns_of_a_certificate_that_clients_reject_on_a_loopback_address() {
     let directory = tempfile::tempdir().expect("a directory");
     let set = directory.path().join("set");

@@ -20,7 +20,7 @@ use super::{
     report::{FullReport, GroupReport, Report},
     request::{Request, RequestError},
     status::{groups_and_alarms, handover_report},
-    warnings::identity_warnings,
+    warnings::{identity_warnings, link_alarms},
 };
 use crate::{
     error::StartError,
@@ -80,6 +80,8 @@ impl LocalNode {
         let context = self.request_context(view);
         let (groups, mut alarms) = groups_and_alarms(&context).await;
         alarms.extend(node.certificates.iter().flat_map(Certificates::alarms));
+        // The first alarm is the headline, and a TLS fault is more specific than the broken link that it causes.
+        alarms.extend(link_alarms(&context));
         alarms.extend(node.archiver.get().and_then(|archiver| archiver.alarm()));
         let obstacle = self.obstacle(view);
         let stopping = self.is_stopping();

@@ -14,7 +14,7 @@ use super::{
     health::{DISPUTED, EXPORT_ADVICE, ON_STANDBY, skip_advice},
     placement_report,
     report::{BallotReport, FetchReport, GroupReport, HandoverReport, HashReport, MemberReport},
-    warnings::{identity_warnings, link_alarms},
+    warnings::identity_warnings,
     witnesses,
 };
 use crate::program::Program;
@@ -41,7 +41,6 @@ pub(crate) async fn groups_and_alarms(local: &Context<'_>) -> (Vec<GroupReport>,
     }
     alarms.extend(placement_report::alarms(local));
     alarms.extend(identity_warnings(local));
-    alarms.extend(link_alarms(local));
     alarms.extend(local.consensus.upgrade().into_iter().flat_map(|node| node.clock().alarms()));
     alarms.extend(witnesses::alarms(local));
     (groups, alarms)

@@ -87,7 +87,9 @@ pub(super) fn check(mut own: impl CommandLine, flags: &ArgMatches, has_id: bool)
 }
 
 fn check_node(definition: &Definition<()>, config: &Config, has_id: bool) -> Result<()> {
-    definition.check_settings(config)?.iter().for_each(|warning| eprint_line!("note: {warning}"));
+    let mut warnings = definition.check_settings(config)?;
+    warnings.extend(config.certificates.iter().flat_map(Certificates::alarms));
+    warnings.iter().for_each(|warning| eprint_line!("note: {warning}"));
     // `serve` raises an alarm instead, because a single node works with such a certificate.
     match config.certificates.as_ref().and_then(Certificates::defect) {
         // The certificate may be that of another node than the placeholder.
