@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, format, vec, vec::Vec};
 use super::calm::admissible_command;
 use crate::{
     testing::sim::{
-        cluster::{Arrival, Cluster, index_of},
+        cluster::{Arrival, Cluster, Node, index_of},
         coverage::MachineEvent,
         faults::{Fault, MS, SECOND},
         history::{Outcome, Request},
@@ -14,7 +14,7 @@ use crate::{
         simulation::Simulation,
         timers::NEVER,
     },
-    types::{Change, Membership, Role},
+    types::{Change, Membership, Role, Slot},
 };
 
 /// The time limit. Each peer whose disk hangs can delay a snapshot by about 25 election timeouts.
@@ -134,6 +134,7 @@ fn is_majority(cluster: &Cluster<'_>, group: usize, nodes: &[usize]) -> bool {
             node.durable(group).damaged.is_empty()
                 && node.status(group).is_some_and(|it| !it.lacks_snapshot)
                 && node.instance(group).is_some_and(|it| !it.replica().abstains())
+                && !has_outrun_rebuild(cluster, group, node, nodes)
         })
     };
     let is_quorum = |membership: &Membership| {
@@ -148,6 +149,18 @@ fn is_majority(cluster: &Cluster<'_>, group: usize, nodes: &[usize]) -> bool {
     let known = intact().filter_map(|node| Some(node.status(group)?.membership.version)).max();
     oracle.memberships().all(|(_, membership)| Some(membership.version) < known || is_quorum(membership))
         && oracle.proposed_memberships().all(|next| is_quorum(&next))
+}
+
+/// Whether `witness` has skipped ahead while those of `nodes` that have data were being rebuilt from a snapshot. A
+/// witness cannot wait for a rebuild, because writes need its vote meanwhile. So only a failed node has the skipped entries.
+fn has_outrun_rebuild(cluster: &Cluster<'_>, group: usize, witness: &Node, nodes: &[usize]) -> bool {
+    let restored_at = |node: &Node| node.instance(group).map_or(Slot::ZERO, |it| it.restored_at());
+    let is_outrun = |node: &Node| {
+        restored_at(node) > Slot::ZERO
+            && node.status(group).is_some_and(|it| it.chosen < restored_at(witness))
+    };
+    let mut with_data = nodes.iter().map(|node| &cluster.nodes[*node]).filter(|it| !it.hardware.is_witness());
+    witness.hardware.is_witness() && with_data.all(is_outrun)
 }
 
 /// Checks that the `healthy` nodes serve. Returns false if they are in the minority, also after a pending change.

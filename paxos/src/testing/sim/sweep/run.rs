@@ -30,6 +30,8 @@ use crate::{
 /// How many election timeouts a run continues after a fault: enough for an election and its consequences.
 const ELECTIONS_PER_FAULT: u64 = 3;
 
+const ALL_RETURN: &str = "-- no healthy majority is left, so all nodes return";
+
 /// A fault by which a schedule can be extended.
 pub(super) struct Branch {
     pub(super) message: usize,
@@ -165,6 +167,7 @@ impl Run<'_> {
         let healthy: Vec<usize> =
             all.iter().copied().filter(|node| sim.cluster.nodes[*node].is_running()).collect();
         if !serves_if_majority(sim, 0, &healthy)? {
+            sim.cluster.world.trace(|| ALL_RETURN.into());
             all.iter().try_for_each(|node| sim.cluster.start(*node))?;
             serves(sim, 0, &all, |_| true)?;
         }
@@ -216,4 +219,24 @@ fn situation(cluster: &Cluster<'_>, operator: Option<&Skipping>, arrival: Arriva
         }
     }
     hasher
+}
+
+#[cfg(test)]
+mod tests {
+    use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    use super::*;
+    use crate::testing::sim::{Checking, OnDisk};
+
+    #[test]
+    fn a_group_whose_witness_has_outrun_a_rebuild_serves_once_the_other_node_returns() {
+        static HAS_RETURNED: AtomicBool = AtomicBool::new(false);
+        let schedule = "return-of-voter-1of3+leases+witness3,80:restart2,168:split2,kill2".parse().unwrap();
+        let trace = |line: &str| _ = HAS_RETURNED.fetch_or(line.ends_with(ALL_RETURN), Relaxed);
+        run(&schedule, 1, &OnDisk(Checking), Some(trace)).unwrap();
+        assert!(
+            HAS_RETURNED.load(Relaxed),
+            "node 2 must be cut off just after node 1 has fetched its snapshot"
+        );
+    }
 }
