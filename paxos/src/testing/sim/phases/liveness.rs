@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, format, vec, vec::Vec};
 use super::calm::admissible_command;
 use crate::{
     testing::sim::{
-        cluster::{Arrival, Cluster, Node, index_of},
+        cluster::{Arrival, Cluster, Instance, Node, index_of},
         coverage::MachineEvent,
         faults::{Fault, MS, SECOND},
         history::{Outcome, Request},
@@ -154,7 +154,7 @@ fn is_majority(cluster: &Cluster<'_>, group: usize, nodes: &[usize]) -> bool {
 /// Whether `witness` has skipped ahead while those of `nodes` that have data were being rebuilt from a snapshot. A
 /// witness cannot wait for a rebuild, because writes need its vote meanwhile. So only a failed node has the skipped entries.
 fn has_outrun_rebuild(cluster: &Cluster<'_>, group: usize, witness: &Node, nodes: &[usize]) -> bool {
-    let restored_at = |node: &Node| node.instance(group).map_or(Slot::ZERO, |it| it.restored_at());
+    let restored_at = |node: &Node| node.instance(group).map_or(Slot::ZERO, Instance::restored_at);
     let is_outrun = |node: &Node| {
         restored_at(node) > Slot::ZERO
             && node.status(group).is_some_and(|it| it.chosen < restored_at(witness))
