@@ -315,7 +315,7 @@ fn config_check_warns_of_a_certificate_or_ca_that_expires_soon() {
         );
         std::fs::write(&file, settings).expect("a file");
         let text = output_text(&run(&["config", "check", &file.display().to_string()]));
-        let warned = ["the TLS certificate expires", "--tls-ca expires"].map(|it| text.contains(it));
+        let warned = ["--tls-cert expires", "--tls-ca expires"].map(|it| text.contains(it));
         assert!(text.contains("is valid") && warned == expected, "{text}");
     }
 }
@@ -394,8 +394,9 @@ fn clients_are_redirected_to_a_port_with_the_same_scheme() {
         ] {
             eventually(&format!("{scheme} {words}"), || {
                 let reply = answer(&endpoint, words)?;
-                let names = |ports: &[u16]| ports.iter().any(|port| reply.contains(&port.to_string()));
-                let is_right = reply.contains(&right[leader - 1].to_string()) && !names(wrong);
+                let names = |port: &u16| reply.contains(&port.to_string());
+                // 16383 is also the last hash slot.
+                let is_right = names(&right[leader - 1]) && !wrong.iter().any(|it| *it != 16383 && names(it));
                 if is_right { Ok(()) } else { Err(reply) }
             });
         }

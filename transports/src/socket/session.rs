@@ -3,13 +3,16 @@
 use std::{
     io::{self, BufRead as _, IoSlice, Write},
     mem::take,
+    time::Duration,
 };
 
 use bytes::{Buf, BytesMut};
 use rustls::{
-    AlertDescription, CertificateError, Connection, Error, InvalidMessage, pki_types::CertificateDer,
+    AlertDescription, CertificateError, Connection, Error, InvalidMessage,
+    pki_types::{CertificateDer, UnixTime},
 };
 use tokio::{io::ReadBuf, net::TcpStream};
+use x509_cert::der::DateTime;
 
 use super::tls_error::TlsError;
 
@@ -152,6 +155,12 @@ pub(crate) fn describe(error: &Error) -> String {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "the other side's certificate is not signed by a trusted CA".into()
         }
+        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
+            format!("the other side's certificate expired at {}", date(*not_after))
+        }
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
+            format!("the other side's certificate chain is not valid before {}", date(*not_before))
+        }
         Error::InvalidCertificate(CertificateError::Other(cause)) if cause.0.is::<TlsError>() => {
             cause.0.to_string()
         }
@@ -170,4 +179,9 @@ pub(crate) fn describe(error: &Error) -> String {
         Error::AlertReceived(alert) => format!("the other side sent a TLS alert: {alert:?}"),
         other => other.to_string(),
     }
+}
+
+fn date(time: UnixTime) -> String {
+    let date = DateTime::from_unix_duration(Duration::from_secs(time.as_secs()));
+    date.map_or_else(|_| format!("Unix time {}", time.as_secs()), |date| date.to_string())
 }

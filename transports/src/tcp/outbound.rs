@@ -54,7 +54,7 @@ pub(super) async fn keep_connected(
                 let since = Instant::now();
                 peer.set_reached(Reached::Run(run));
                 shared.identities.request_reverification();
-                let why = use_connection(&shared, &peer, &inbox, &mut address, streams).await;
+                let why = use_connection(&shared, &peer, &inbox, &mut address, &target, streams).await;
                 peer.set_reached(Reached::Nobody);
                 let Some(why) = why else {
                     return;
@@ -112,17 +112,20 @@ async fn dial(
     Ok(([control, bulk], run))
 }
 
-/// Sends frames until a connection breaks or the address changes, and returns the reason. Returns `None` if
-/// the node is shutting down.
+/// Sends frames until a connection breaks, the address changes or TLS can replace plaintext, and returns the
+/// reason. Returns `None` if the node is shutting down.
 async fn use_connection(
     shared: &Shared,
     peer: &PeerState,
     inbox: &Inbox,
     address: &mut watch::Receiver<Option<String>>,
+    target: &str,
     [control, bulk]: [Stream; 2],
 ) -> Option<String> {
     shared.count(Some(peer), |counters| &counters.connects, 1);
-    let _plaintext = [&control, &bulk].map(|stream| shared.security.note(stream));
+    let plaintext = [&control, &bulk].map(|stream| shared.security.note(stream));
+    let is_plaintext = plaintext.iter().any(Option::is_some);
+    let upgrade = shared.security.until_tls_works(target, shared.config.handshake_timeout);
     let [control, bulk] = [control, bulk].map(Arc::new);
     for (lane, stream) in [(Lane::Control, &control), (Lane::Bulk, &bulk)] {
         peer.queue(lane).attach(stream.clone());
@@ -147,6 +150,7 @@ async fn use_connection(
         why = run_lane(shared, peer, Lane::Bulk, &bulk) => why,
         why = announce => why,
         _ = address.changed() => "its address changed".into(),
+        () = upgrade, if is_plaintext => "switching from plaintext to TLS".into(),
     };
     for lane in Lane::ALL {
         peer.queue(lane).disconnect();

@@ -10,18 +10,25 @@ use std::{
     time::Duration,
 };
 
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 
 use super::{Answer, Introduction, Stream, handshake, warnings::Warnings};
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, Requirement, TlsError};
 use crate::{
     socket::{
-        connect,
+        Backoff, connect,
         verdict::{self, HandshakeError},
     },
     tls::MutualTls,
 };
+
+/// The delays between attempts to replace plaintext with TLS. A peer without TLS logs each as a refused connection.
+const MIN_TLS_RETRY: Duration = Duration::from_secs(1);
+const MAX_TLS_RETRY: Duration = Duration::from_secs(30);
 
 /// How connections between nodes are secured. The default is plaintext. Clones share one count of plaintext
 /// connections.
@@ -46,7 +53,7 @@ impl Security {
     /// Mutual TLS. Every node's certificate must be valid for `name`, or, if that is `None`, for the host at
     /// which the node is dialed.
     ///
-    /// If `is_required` is false, plaintext is accepted and used as a fallback. That is only for migration,
+    /// If `is_required` is false, plaintext is accepted, and used until TLS works. That is only for migration,
     /// and gives no protection against an active attacker.
     ///
     /// # Errors
@@ -128,6 +135,23 @@ impl Security {
                 Err(io::Error::new(error.kind(), format!("TLS handshake failed: {error}")).into())
             }
             connected => connected,
+        }
+    }
+
+    /// Returns when a TLS handshake with `address` succeeds within `limit`. Never returns if TLS is off.
+    pub(super) async fn until_tls_works(&self, address: &str, limit: Duration) {
+        let Some(tls) = &self.tls else { return std::future::pending().await };
+        let probe = async || -> Result<Answer, HandshakeError> {
+            let mut stream = tls.connect(connect(address).await?, address).await?;
+            // In TLS 1.3, only the first answer shows that the peer has accepted this side's certificate.
+            handshake::ask(&mut stream).await
+        };
+        let mut backoff = Backoff::new(MIN_TLS_RETRY, MAX_TLS_RETRY);
+        loop {
+            sleep(backoff.next()).await;
+            if let Ok(Ok(_)) = timeout(limit, probe()).await {
+                return;
+            }
         }
     }
 

@@ -74,20 +74,37 @@ impl Certificate {
     }
 }
 
+/// The earliest expiry time of the first certificate of `chain` and the intermediate certificates that it depends on.
+/// A copy of the root does not count, because the other side uses its own.
+pub(super) fn chain_expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
+    let (own, others) = chain.split_first()?;
+    let own = Certificate::parse(own)?;
+    let mut intermediates = parse_all(others);
+    intermediates.retain(|it| !it.is_issued_by(it));
+    issuers(&own, &intermediates).chain([&own]).map(Certificate::expiry).min()
+}
+
 /// The earliest expiry time of the CAs in `trusted` that `chain` depends on, or of all CAs in `trusted` if it
 /// depends on none. A bundle often holds expired CAs that nothing uses, so those must not count.
 pub(super) fn authority_expiry(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
 ) -> Option<SystemTime> {
-    let trusted: Vec<_> = trusted.iter().filter_map(|der| Certificate::parse(der)).collect();
-    // A renewed CA keeps its name and the file may hold both versions, so use the one that expires last.
-    let issuer =
-        |of: &Certificate| trusted.iter().filter(|ca| of.is_issued_by(ca)).max_by_key(|ca| ca.expiry());
-    let first = chain.iter().find_map(|der| issuer(&Certificate::parse(der)?));
+    let trusted = parse_all(trusted);
+    let used = parse_all(chain).iter().find_map(|it| issuers(it, &trusted).map(Certificate::expiry).min());
+    used.or_else(|| trusted.iter().map(Certificate::expiry).min())
+}
+
+fn parse_all(certificates: &[CertificateDer<'_>]) -> Vec<Certificate> {
+    certificates.iter().filter_map(|der| Certificate::parse(der)).collect()
+}
+
+/// The issuer of `certificate` among `cas`, then the issuer of that one, and so on.
+fn issuers<'a>(certificate: &Certificate, cas: &'a [Certificate]) -> impl Iterator<Item = &'a Certificate> {
+    // A renewed CA keeps its name and a file may hold both versions, so use the one that expires last.
+    let issuer = |of: &Certificate| cas.iter().filter(|ca| of.is_issued_by(ca)).max_by_key(|ca| ca.expiry());
     // A root is its own issuer, so the walk needs a bound.
-    let issuers = std::iter::successors(first, |ca| issuer(ca)).take(trusted.len());
-    issuers.map(Certificate::expiry).min().or_else(|| trusted.iter().map(Certificate::expiry).min())
+    std::iter::successors(issuer(certificate), move |ca| issuer(ca)).take(cas.len())
 }
 
 #[cfg(test)]
@@ -102,15 +119,31 @@ mod tests {
         Some(Certificate::parse(der)?.expiry())
     }
 
+    fn params(name: &str, year: i32) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = date_time_ymd(year, 1, 1);
+        params
+    }
+
+    fn key() -> KeyPair {
+        KeyPair::generate().unwrap()
+    }
+
+    #[test]
+    fn only_the_intermediates_that_the_certificate_depends_on_count_for_the_expiry() {
+        let root = CertifiedIssuer::self_signed(params("root", 2001), key()).unwrap();
+        let [unused, old, renewed] = [("unused", 2002), ("intermediate", 2003), ("intermediate", 2040)]
+            .map(|(name, year)| CertifiedIssuer::signed_by(params(name, year), key(), &root).unwrap());
+        let own = params("node", 2030).signed_by(&key(), &renewed).unwrap();
+        let chain = [own.der(), root.der(), unused.der(), old.der(), renewed.der()].map(Clone::clone);
+        assert_eq!(chain_expiry(&chain), expiry(own.der()));
+        assert_eq!(chain_expiry(&chain[..4]), expiry(old.der()));
+        assert_eq!(chain_expiry(&[]), None);
+    }
+
     #[test]
     fn only_the_authorities_of_the_own_certificate_count_for_the_expiry() {
-        let params = |name: &str, year| {
-            let mut params = CertificateParams::default();
-            params.distinguished_name.push(DnType::CommonName, name);
-            params.not_after = date_time_ymd(year, 1, 1);
-            params
-        };
-        let key = || KeyPair::generate().unwrap();
         let [unused, old, root] = [("unused", 2001), ("root", 2002), ("root", 2040)]
             .map(|(name, year)| CertifiedIssuer::self_signed(params(name, year), key()).unwrap());
         let intermediate = CertifiedIssuer::signed_by(params("intermediate", 2050), key(), &root).unwrap();

@@ -10,6 +10,7 @@ use std::{
 
 use rustls::{
     ClientConfig, ClientConnection, ServerConfig, ServerConnection,
+    client::Resumption,
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
     server::danger::ClientCertVerifier as _,
@@ -18,7 +19,7 @@ use rustls::{
 use tokio::net::TcpStream;
 
 use super::{
-    certificate::{Certificate, authority_expiry},
+    certificate::{Certificate, authority_expiry, chain_expiry},
     defect::Defect,
     names::server_name,
     pem::{certificates, key},
@@ -184,7 +185,7 @@ impl Credentials {
         })
     }
 
-    /// The earliest expiry time of the certificate and its intermediate certificates.
+    /// The earliest expiry time of the certificate and the intermediate certificates that it depends on.
     pub fn expiry(&self) -> Option<SystemTime> {
         self.current().expiry
     }
@@ -335,17 +336,20 @@ impl Loaded {
             let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
             let builder = builder.with_safe_default_protocol_versions()?;
             let builder = builder.dangerous().with_custom_certificate_verifier(verifier.clone());
-            Ok(Some(Arc::new(match &own {
+            let mut config = match &own {
                 None => builder.with_no_client_auth(),
                 Some(own) => builder.with_client_cert_resolver(own.clone()),
-            })))
+            };
+            // A resumed session verifies no certificate, so it would hide one that has expired since.
+            config.resumption = Resumption::disabled();
+            Ok(Some(Arc::new(config)))
         };
         let unusable = |error: rustls::Error| TlsError(format!("cannot set up TLS: {error}"));
         Ok(Self {
             serve_all: serve(Callers::All).map_err(unusable)?,
             serve_certified: serve(Callers::Certified).map_err(unusable)?,
             connect: connect().map_err(unusable)?,
-            expiry: chain.iter().filter_map(|der| Some(Certificate::parse(der)?.expiry())).min(),
+            expiry: chain_expiry(&chain),
             authority_expiry: verifier.as_ref().and_then(|it| authority_expiry(&chain, it.trusted())),
             chain,
             verifier,

@@ -1,6 +1,6 @@
 //! What the other sides require of this side's certificate.
 
-use std::path::Path;
+use std::{path::Path, time::SystemTime};
 
 use rustls::{
     CertificateError, Error,
@@ -44,10 +44,14 @@ impl Requirement {
         let now = UnixTime::now();
         match self {
             Self::Version3 if certificate.is_version_1() => reissue(Defect::Version1, "HOST"),
-            Self::Dates if !certificate.is_valid_at(now) => fail(&format!(
-                "has expired or is not valid yet: it is valid {}; renew it, or correct the clock",
-                certificate.validity()
-            )),
+            Self::Dates if !certificate.is_valid_at(now) => {
+                let has_expired = certificate.expiry() < SystemTime::now();
+                let problem = if has_expired { "has expired" } else { "is not valid yet" };
+                fail(&format!(
+                    "{problem}: it is valid {}; renew it, or correct the clock",
+                    certificate.validity()
+                ))
+            }
             Self::ServerAuth if !certificate.allows(ID_KP_SERVER_AUTH) => {
                 reissue(Defect::NoServerAuth, "HOST")
             }

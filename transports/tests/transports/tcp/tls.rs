@@ -157,6 +157,31 @@ async fn a_cluster_migrates_to_tls_node_by_node() {
     }
 }
 
+#[tokio::test]
+async fn a_fallback_to_plaintext_ends_when_tls_works() {
+    let ours = authority();
+    let directory = tempfile::tempdir().unwrap();
+    write(directory.path(), &authority(), &["127.0.0.1"], |_| {});
+    let repaired = Credentials::load(files(directory.path())).unwrap();
+    let [first, second] = [credentials(&ours, &["127.0.0.1"]), repaired.clone()]
+        .map(|it| Security::tls(it, None, false).unwrap());
+    let mut one = start(1, &first).await;
+    let mut two = start(2, &second).await;
+    connected(&mut one, &mut two).await;
+    until(|| second.plaintext_connections() == 4).await;
+
+    write(directory.path(), &ours, &["127.0.0.1"], |_| {});
+    assert!(repaired.reload().unwrap());
+    for (node, peer) in [(&mut one, NodeId(2)), (&mut two, NodeId(1))] {
+        assert_eq!(node.next().await, Incoming::Disconnected(peer));
+        assert_eq!(node.next().await, Incoming::Connected(peer));
+    }
+    until(|| first.plaintext_connections() + second.plaintext_connections() == 0).await;
+    let sent = frame(1, CLUSTER, 1, 100);
+    one.tcp.send(NodeId(2), &sent).unwrap();
+    assert_eq!(two.next().await, Incoming::Frames(sent.to_frames()));
+}
+
 async fn until(is_so: impl Fn() -> bool) {
     let waited = async {
         while !is_so() {
@@ -276,7 +301,28 @@ async fn an_expired_certificate_is_refused_with_a_clear_error() {
     let expired = Credentials::load(files(directory.path())).unwrap();
     let two = start(2, &Security::tls(expired, None, true).unwrap()).await;
     let refused = required(&authority).introduction(&two.address(), TIMEOUT).await.unwrap_err();
-    assert!(refused.to_string().contains("expired"), "{refused}");
+    assert!(refused.to_string().contains("certificate expired at 2001-01-01T00:00:00Z"), "{refused}");
+}
+
+#[tokio::test]
+async fn an_earlier_session_does_not_hide_that_a_certificate_has_expired() {
+    let authority = authority();
+    let directory = tempfile::tempdir().unwrap();
+    let caller = required(&authority);
+    let soon = std::time::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(1);
+    write(directory.path(), &authority, &["127.0.0.1"], |it| it.not_after = date_time_ymd(1970, 1, 1) + soon);
+    let expiring = Credentials::load(files(directory.path())).unwrap();
+    let two = start(2, &Security::tls(expiring, None, true).unwrap()).await;
+    let refusal = async {
+        loop {
+            match caller.introduction(&two.address(), TIMEOUT).await {
+                Ok(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+                Err(refused) => return refused,
+            }
+        }
+    };
+    let refused = timeout(TIMEOUT, refusal).await.unwrap();
+    assert!(refused.to_string().contains("certificate expired"), "{refused}");
 }
 
 #[tokio::test]

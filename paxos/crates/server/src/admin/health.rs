@@ -9,7 +9,10 @@ use super::{
     report::{GroupReport, MemberReport, Report},
     witnesses,
 };
-use crate::program::Program;
+use crate::{
+    net::{HANDSHAKE_FAILS, REJECTED_BY_PEERS},
+    program::Program,
+};
 
 /// The end of the alarm of a group that has halted at a poison command.
 pub(super) fn skip_advice(program: Program) -> String {
@@ -76,6 +79,9 @@ impl Verdict {
         }
         let alarms = || reports.iter().flat_map(|it| it.alarms.iter().map(|alarm| (it.node_id, alarm)));
         let poison = alarms().find(|(_, alarm)| alarm.ends_with(&skip_advice(program)));
+        let tls_fault = [REJECTED_BY_PEERS, HANDSHAKE_FAILS]
+            .into_iter()
+            .find_map(|start| alarms().find(|(_, alarm)| alarm.starts_with(start)));
         let lost = alarms()
             .find(|(_, alarm)| alarm.ends_with(NO_MAJORITY))
             .map(|(_, it)| (Health::Down, it.clone()));
@@ -95,7 +101,11 @@ impl Verdict {
             (Some((Health::Down, _)), _, Some((node, alarm))) => {
                 (Health::Down, format!("on node {node}, {alarm}"))
             }
-            (Some(worst), ..) => worst,
+            // A node that TLS cuts off only seems to be behind or without a leader.
+            (Some((health, text)), ..) => match tls_fault {
+                Some((node, alarm)) => (health, format!("{text}; on node {node}, {alarm}")),
+                None => (health, text),
+            },
         };
         Self { health, text }
     }
@@ -366,6 +376,20 @@ mod tests {
             );
             all[0].groups[0].members[2].alive = Some(true);
             check(&all[..2], Health::Warning, "3 of 3 voters are up, but clients cannot reach node 3");
+        }
+    }
+
+    #[test]
+    fn a_verdict_names_the_tls_fault_that_cuts_nodes_off() {
+        for leader in [None, Some(1)] {
+            let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, leader)).collect();
+            all[2].groups[0].in_sync = false;
+            for (node, alarm) in [(1, format!("{HANDSHAKE_FAILS}3")), (3, format!("{REJECTED_BY_PEERS}why"))]
+            {
+                all[node - 1].alarms = vec!["another alarm".into(), alarm.clone()];
+                let verdict = Verdict::of(Program::new("test"), &Vec::from_iter(&all));
+                assert!(verdict.text.ends_with(&format!("; on node {node}, {alarm}")), "{verdict:?}");
+            }
         }
     }
 

@@ -26,6 +26,11 @@ const MIN_VALIDITY: Duration = Duration::from_hours(7 * 24);
 /// The alarm for a CA comes earlier, because every client must get the new CA before it can be used.
 const MIN_CA_VALIDITY: Duration = Duration::from_hours(30 * 24);
 
+/// The start of the alarm of a node whose certificate fails with any peer.
+pub(crate) const REJECTED_BY_PEERS: &str = "other nodes reject this node's TLS certificate: ";
+/// The start of the alarm of a node whose TLS handshakes with one peer fail.
+pub(crate) const HANDSHAKE_FAILS: &str = "it cannot connect to node ";
+
 /// Whether nodes use TLS with each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum PeerTls {
@@ -130,9 +135,7 @@ impl Certificates {
 
     /// Why a node with the same CAs rejects the certificate in use.
     pub(crate) fn defect(&self) -> Option<String> {
-        self.check_for_nodes()
-            .err()
-            .map(|defect| format!("other nodes reject this node's TLS certificate: {defect}"))
+        self.check_for_nodes().err().map(|defect| format!("{REJECTED_BY_PEERS}{defect}"))
     }
 
     /// Problems that need an operator's attention.
@@ -177,11 +180,12 @@ fn expiry_alarms(certificates: &Certificates) -> Vec<String> {
             return Some(format!("{name} has expired"));
         };
         (left < min_validity).then(|| match left.as_secs() / 3600 {
-            hours @ 0..48 => format!("{name} expires in {hours} hours"),
+            0..2 => format!("{name} expires within 2 hours"),
+            hours @ 2..48 => format!("{name} expires in {hours} hours"),
             hours => format!("{name} expires in {} days", hours / 24),
         })
     };
-    let own = alarm("the TLS certificate", certificates.expiry(), MIN_VALIDITY);
+    let own = alarm("the TLS certificate chain in --tls-cert", certificates.expiry(), MIN_VALIDITY);
     let authority = alarm("the CA certificate in --tls-ca", certificates.authority_expiry(), MIN_CA_VALIDITY);
     own.into_iter().chain(authority).collect()
 }

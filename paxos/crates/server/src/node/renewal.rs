@@ -10,7 +10,7 @@ use paxos::node::PeerHealth;
 use crate::{
     admin::LocalNode,
     config::Config,
-    net::{Certificates, FailedProbe, PeerTls},
+    net::{Certificates, FailedProbe, HANDSHAKE_FAILS, PeerTls},
     node_context::NodeContext,
 };
 
@@ -51,10 +51,7 @@ impl Peers<'_> {
             let error = self.connect(self.current, &peer).await.err()?;
             // Any other kind means that the peer is down or unreachable.
             (error.kind() == io::ErrorKind::InvalidData).then(|| {
-                format!(
-                    "it cannot connect to node {} ({error}); compare the TLS files of both nodes",
-                    peer.node
-                )
+                format!("{HANDSHAKE_FAILS}{} ({error}); compare the TLS files of both nodes", peer.node)
             })
         });
         join_all(probes).await.into_iter().flatten().next()
