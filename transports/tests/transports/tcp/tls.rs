@@ -291,17 +291,24 @@ async fn callers_that_stall_in_their_handshakes_do_not_lock_out_a_peer() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_refused_with_a_clear_error() {
+async fn a_certificate_outside_its_dates_is_refused_with_a_clear_error() {
     let authority = authority();
     let directory = tempfile::tempdir().unwrap();
-    write(directory.path(), &authority, &["127.0.0.1"], |params| {
-        params.not_before = date_time_ymd(2000, 1, 1);
-        params.not_after = date_time_ymd(2001, 1, 1);
-    });
-    let expired = Credentials::load(files(directory.path())).unwrap();
-    let two = start(2, &Security::tls(expired, None, true).unwrap()).await;
-    let refused = required(&authority).introduction(&two.address(), TIMEOUT).await.unwrap_err();
-    assert!(refused.to_string().contains("certificate expired at 2001-01-01T00:00:00Z"), "{refused}");
+    for (year, own_error, callers_error) in [
+        (2000, "has expired: it is valid from 2000", "expired at 2001-01-01T00:00:00Z"),
+        (2200, "is not valid yet: it is valid from 2200", "not valid before 2200-01-01T00:00:00Z"),
+    ] {
+        write(directory.path(), &authority, &["127.0.0.1"], |params| {
+            params.not_before = date_time_ymd(year, 1, 1);
+            params.not_after = date_time_ymd(year + 1, 1, 1);
+        });
+        let invalid = Credentials::load(files(directory.path())).unwrap();
+        let two = start(2, &Security::tls(invalid.clone(), None, true).unwrap()).await;
+        let defect = invalid.check_for_nodes().unwrap_err();
+        assert!(defect.to_string().contains(own_error), "{defect}");
+        let refused = required(&authority).introduction(&two.address(), TIMEOUT).await.unwrap_err();
+        assert!(refused.to_string().contains(callers_error), "{refused}");
+    }
 }
 
 #[tokio::test]
