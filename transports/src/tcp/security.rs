@@ -26,7 +26,7 @@ use crate::{
     tls::MutualTls,
 };
 
-/// The delays between attempts to replace plaintext with TLS. A peer without TLS logs each as a refused connection.
+/// The delays between attempts to replace plaintext with TLS. They grow, because a peer without TLS refuses each one.
 const MIN_TLS_RETRY: Duration = Duration::from_secs(1);
 const MAX_TLS_RETRY: Duration = Duration::from_secs(30);
 

@@ -26,7 +26,7 @@ const MIN_VALIDITY: Duration = Duration::from_hours(7 * 24);
 /// The alarm for a CA comes earlier, because every client must get the new CA before it can be used.
 const MIN_CA_VALIDITY: Duration = Duration::from_hours(30 * 24);
 
-/// The start of the alarm of a node whose certificate fails with any peer.
+/// The start of the alarm of a node whose certificate every peer would reject.
 pub(crate) const REJECTED_BY_PEERS: &str = "other nodes reject this node's TLS certificate: ";
 /// The start of the alarm of a node whose TLS handshakes with one peer fail.
 pub(crate) const HANDSHAKE_FAILS: &str = "it cannot connect to node ";

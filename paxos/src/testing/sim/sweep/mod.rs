@@ -6,7 +6,7 @@
 //!    loses its unsynced writes. Or the message is [held back](held).
 //! 2. The same happens before a later message.
 //! 3. One node dies permanently: after its next message has arrived, or else when the network heals.
-//! 4. If the others are a majority with the data, they must serve. Otherwise the node returns, and then the group must.
+//! 4. If the others are a majority with the data, they must serve. Otherwise the node returns, and the group must serve.
 //!
 //! All safety oracles apply throughout. The search tries every schedule with at most two faults, with three reductions:
 //!
