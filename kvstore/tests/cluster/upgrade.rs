@@ -28,7 +28,9 @@ const FOURTH: &str = "5ef03584";
 /// Release 0.2.3, which has cluster version 5 too.
 const FIFTH: &str = "518f83f3";
 /// Release 0.2.4, which has cluster version 6.
-const LAST: &str = "458d6b5e";
+const SIXTH: &str = "458d6b5e";
+/// Release 0.2.5, which has cluster version 7.
+const LAST: &str = "ae6a10f4";
 
 /// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released(release: &str) -> Option<PathBuf> {
@@ -505,6 +507,7 @@ fn catching_up_works_with_an_older_release() {
     each_catches_up_from_the_other_by_log_and_by_snapshot(THIRD);
     each_catches_up_from_the_other_by_log_and_by_snapshot(FOURTH);
     each_catches_up_from_the_other_by_log_and_by_snapshot(FIFTH);
+    each_catches_up_from_the_other_by_log_and_by_snapshot(SIXTH);
 }
 
 macro_rules! with_storage {
@@ -524,6 +527,7 @@ macro_rules! with_storage {
                 types_in_both_releases(THIRD, $feature);
                 types_in_both_releases(FOURTH, $feature);
                 types_in_both_releases(FIFTH, $feature);
+                types_in_both_releases(SIXTH, $feature);
             }
 
             #[test]

@@ -23,14 +23,19 @@ use crate::{
     watches::{MINUTE, put},
 };
 
-/// A cluster of the last release's build of an example, and the program to start on each node in turn.
-fn released(name: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
+/// Release 0.2.4, the last one without idempotency keys.
+const BEFORE_KEYS: &str = "458d6b5e";
+/// Release 0.2.5.
+const LAST: &str = "ae6a10f4";
+
+/// A cluster of a release's build of an example, and the program to start on each node in turn.
+fn released(name: &str, release: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
     let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
         missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/helpers/releases)");
         return None;
     };
     let mut cluster = Cluster::new(name);
-    let old = Path::new(&directory).join(format!("{name}-458d6b5e"));
+    let old = Path::new(&directory).join(format!("{name}-{release}"));
     let new = std::mem::replace(&mut cluster.program, old.clone());
     Some((
         cluster,
@@ -41,7 +46,7 @@ fn released(name: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools"]
 async fn timers_watches_and_a_new_client_work_while_either_release_leads() {
-    let Some((mut cluster, steps)) = released("coordinator") else { return };
+    let Some((mut cluster, steps)) = released("coordinator", LAST) else { return };
     cluster.bootstrap("");
     let config =
         ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
@@ -84,9 +89,9 @@ async fn timers_watches_and_a_new_client_work_while_either_release_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools"]
+#[ignore = ".ci/full older-releases"]
 async fn idempotency_keys_are_refused_until_all_nodes_are_upgraded() {
-    let Some((mut cluster, steps)) = released("coordinator") else { return };
+    let Some((mut cluster, steps)) = released("coordinator", BEFORE_KEYS) else { return };
     cluster.bootstrap("");
     let config =
         ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
@@ -120,11 +125,37 @@ async fn idempotency_keys_are_refused_until_all_nodes_are_upgraded() {
     assert_eq!(first.await.unwrap(), grant().await.unwrap().unwrap());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools"]
+async fn an_idempotency_key_holds_through_an_upgrade_and_a_rollback() {
+    let Some((mut cluster, steps)) = released("coordinator", LAST) else { return };
+    cluster.bootstrap("");
+    let config =
+        ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
+    let service = client::connect::<Coordinator>(config).await.unwrap();
+    let command = Command::Grant(10 * MINUTE);
+    let grant = |key: usize| service.call_with_key(IdempotencyKey::new(key.to_string()).unwrap(), &command);
+    let mut leases = Vec::new();
+    for (node, program) in steps {
+        leases.push(grant(leases.len()).await.unwrap().unwrap());
+        cluster.stop(node);
+        cluster.program = program;
+        cluster.start(node, "");
+        cluster.wait_until_healthy();
+        eventually("(0, ", || {
+            format!("{:?}", cluster.run(&cluster.remote(&format!("leader transfer {node}"))))
+        });
+        for (key, lease) in leases.iter().enumerate() {
+            assert_eq!(grant(key).await.unwrap().as_ref(), Ok(lease));
+        }
+    }
+}
+
 /// The nodes of a sharded service are each other's remote clients.
 #[test]
 #[ignore = "needs tools"]
 fn the_clients_of_either_release_reach_the_shards_of_a_sqlite_service() {
-    let Some((mut cluster, steps)) = released("ledger").filter(|_| has_tool("curl")) else { return };
+    let Some((mut cluster, steps)) = released("ledger", LAST).filter(|_| has_tool("curl")) else { return };
     cluster.release = "sharded 1";
     cluster.bootstrap("");
     await_shares(&cluster, &[1, 2, 3], 6);
