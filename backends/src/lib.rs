@@ -26,44 +26,30 @@
 //! missing and stale records. A directory belongs to one node of one cluster, is open in one process at a
 //! time, and is readable only by the user who owns it.
 //!
-//! These backends store the log. To replicate a service whose own state is a SQLite database, see the module
-//! `sql` (feature `sql`, not `sqlite`), whose callers use a `sql::Handle`.
+//! These backends store the log. Two modules store a service's own state instead, with any of them as the log:
+//!
+//! | module | feature | the state is in |
+//! |---|---|---|
+//! | `kv` | `kv` | a key-value engine: memory, LevelDB (with `leveldb`), redb (with `redb`) or a plug-in |
+//! | `sql` | `sql`, not `sqlite` | a SQLite database |
 //!
 //! A full disk is not fatal: a batch that does not fit is returned to the caller
 //! ([`NoRoom`](paxos::StorageError::NoRoom)), reads continue, and the store can still be opened. The
 //! exception is that `sqlite` and `leveldb` fail if another program uses up the space after they have checked
 //! for it and before they write.
 
-mod backend;
-mod built_in;
-#[cfg(any(feature = "leveldb", feature = "sqlite", feature = "wal"))]
-mod durable;
-#[cfg(any(feature = "leveldb", feature = "sqlite", feature = "wal"))]
-mod files;
 #[cfg(feature = "kv")]
 pub mod kv;
-#[cfg(feature = "leveldb")]
-mod leveldb;
-#[cfg(feature = "memory")]
-mod memory;
-mod names;
-mod selection;
+mod log;
 #[cfg(feature = "sql")]
 pub mod sql;
-#[cfg(feature = "sqlite")]
-mod sqlite;
-#[cfg(feature = "wal")]
-mod wal;
 
 #[cfg(feature = "leveldb")]
-pub use self::leveldb::LevelDb;
-#[cfg(feature = "memory")]
-pub use self::memory::{Memory, MemoryDisk};
+pub use self::log::LevelDb;
 #[cfg(feature = "sqlite")]
-pub use self::sqlite::Sqlite;
+pub use self::log::Sqlite;
+pub use self::log::{Backend, UnknownBackend, open};
+#[cfg(feature = "memory")]
+pub use self::log::{Memory, MemoryDisk};
 #[cfg(feature = "wal")]
-pub use self::wal::{Wal, WalOptions};
-pub use self::{
-    backend::{Backend, UnknownBackend},
-    selection::open,
-};
+pub use self::log::{Wal, WalOptions};

@@ -54,8 +54,8 @@
 //!
 //! # For authors of services
 //!
-//! Send commands and queries through a [`service::Handle`]: the other handles and clients are the parts that it is
-//! built from.
+//! Send commands and queries through a [`service::Handle`]. The other handles and clients are for state machines with
+//! their own formats.
 //!
 //! | module | contents |
 //! |---|---|
@@ -104,52 +104,32 @@ extern crate std;
 
 pub mod address_book;
 #[cfg(feature = "runtime")]
-mod clock;
+mod cluster;
 pub mod core;
 #[cfg(feature = "std")]
 #[doc(hidden)]
 pub mod directory;
 mod error;
-#[cfg(feature = "std")]
-#[cfg_attr(not(feature = "runtime"), allow(dead_code, unreachable_pub))]
-mod fence;
-#[cfg(feature = "runtime")]
-mod hash;
 #[cfg(feature = "runtime")]
 mod host;
-#[cfg(feature = "runtime")]
-mod listing;
-pub mod peers;
-#[cfg(paxos_planted)]
-pub mod planted;
-#[cfg(not(paxos_planted))]
-mod planted;
-pub mod snapshot;
-mod types;
-
-#[cfg(feature = "runtime")]
-mod identity;
 #[cfg(feature = "runtime")]
 pub mod metrics;
 #[cfg(feature = "runtime")]
 pub mod node;
-#[cfg(feature = "runtime")]
-mod opaque;
+pub mod peers;
 #[cfg(feature = "std")]
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub mod placement;
+#[cfg(paxos_planted)]
+pub mod planted;
+#[cfg(not(paxos_planted))]
+mod planted;
 #[cfg(feature = "std")]
 pub mod plugins;
 #[cfg(feature = "std")]
-#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
-mod poison;
-#[cfg(feature = "std")]
 pub mod record;
 #[cfg(feature = "std")]
-#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 mod recovery;
-#[cfg(feature = "runtime")]
-mod relay;
 #[cfg(feature = "std")]
 pub mod replay;
 #[cfg(feature = "runtime")]
@@ -158,17 +138,19 @@ pub mod router;
 pub mod service;
 #[cfg(feature = "std")]
 pub mod sessions;
-mod splitmix;
+pub mod snapshot;
 #[cfg(feature = "std")]
 mod state_machine;
 #[cfg(feature = "std")]
 pub mod storage;
+mod support;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(feature = "std")]
 pub mod transport;
 #[cfg(feature = "runtime")]
 pub mod typed;
+mod types;
 #[doc(hidden)]
 pub mod varint;
 #[cfg(feature = "std")]

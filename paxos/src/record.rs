@@ -147,8 +147,8 @@ impl Digest {
 /// Mixes a key and a checksum into 64 bits, so that different sets have different sums. Applies the
 /// SplitMix64 finalizer twice.
 const fn mix(mut key: u64, checksum: u32) -> u64 {
-    let mut state = crate::splitmix::next(&mut key) ^ checksum as u64;
-    crate::splitmix::next(&mut state)
+    let mut state = crate::support::splitmix::next(&mut key) ^ checksum as u64;
+    crate::support::splitmix::next(&mut state)
 }
 
 /// The checksum stored in a record, without verifying it. Returns `None` if the record is too short.

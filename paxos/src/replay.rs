@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::{
     core::batch,
-    poison::{self, Cause, Progress, Skips, scope},
+    recovery::poison::{self, Cause, Progress, Skips, scope},
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore, checkpoint},
     state_machine::{ApplyCommand, Chosen, MachineError, Persistent, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},

@@ -27,7 +27,7 @@ use super::{
     engine::{Engine, EnginePlugin, EngineView, Scan, Visit},
     layers::{Cursor, Source, successor},
 };
-use crate::leveldb::{
+use crate::log::leveldb::{
     files::{Files, Lock},
     head::call,
     manifest::Manifest,

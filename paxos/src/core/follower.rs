@@ -139,6 +139,6 @@ struct Rng(u64);
 impl Rng {
     /// A random duration in `0..limit`.
     fn up_to(&mut self, limit: Duration) -> Duration {
-        Duration::from_nanos(crate::splitmix::next(&mut self.0) % nanos(limit).max(1))
+        Duration::from_nanos(crate::support::splitmix::next(&mut self.0) % nanos(limit).max(1))
     }
 }

@@ -1,4 +1,4 @@
-//! What a replica contributes to the identity of its group. The checks of peers are in `crate::identity`.
+//! What a replica contributes to the identity of its group. The checks of peers are in `crate::cluster::identity`.
 
 use super::Replica;
 use crate::types::{ChosenMembership, GroupIdentity, NodeId, Slot};

@@ -9,7 +9,7 @@
 //! group, so it binds until such a bootstrap, and is then dropped.
 //!
 //! The old group may survive on nodes that are not initial voters. A replica that has stopped being bound must never
-//! return to it, so a new bootstrap *supersedes* the deleted logs, and `crate::identity` treats their groups as foreign.
+//! return to it, so a new bootstrap *supersedes* the deleted logs, and `crate::cluster::identity` treats their groups as foreign.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 

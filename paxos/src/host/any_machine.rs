@@ -4,10 +4,10 @@ use std::{any::Any, boxed::Box, string::String};
 
 use bytes::Bytes;
 
-use super::unwind::caught;
 use crate::{
     snapshot::checkpoint,
     state_machine::{ApplyCommand, Provenance, SnapshotSource, StateMachine},
+    support::unwind::caught,
 };
 
 /// A state machine whose concrete type can be recovered, for [`Group::inspect`](crate::Group::inspect).

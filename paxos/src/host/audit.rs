@@ -35,8 +35,8 @@ use super::{
 };
 use crate::{
     interpreter::Interpreter,
-    listing::Listing,
     planted::{self, Bug},
+    recovery::listing::Listing,
     state_machine::Digests,
     types::{Identity, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension, Inquiry, Listed, Report, Round},

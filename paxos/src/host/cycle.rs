@@ -26,19 +26,17 @@ use super::{
     standby::Standby,
     status::{Gauges, GroupStatus, Outline, StandbyStatus},
     steps::Step,
-    unwind::{caught, lock},
     waiting::{Waiter, Waiting},
 };
 use crate::{
+    cluster::identity::{Screen, Verdict},
     core::{Alarm, Append, Input, Message, Output, PersistId, Replica, Start, Tombstone},
-    fence::Fence,
-    identity::{Screen, Verdict},
     metrics::GroupMetrics,
     peers,
     planted::{self, Bug},
-    poison::Skip,
-    recovery::Opened,
+    recovery::{fence::Fence, poison::Skip, state::Opened},
     snapshot::{Chunk, SnapshotError},
+    support::unwind::{caught, lock},
     types::{Ballot, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension},
 };

@@ -2,11 +2,11 @@
 
 use std::{boxed::Box, string::String, time::Duration};
 
-use super::{store::Cancel, unwind::caught};
+use super::store::Cancel;
 use crate::{
-    hash::mix,
-    listing::{Listing, Scope},
+    recovery::listing::{Listing, Scope},
     state_machine::{Contents, DigestSource, Digests, StateMachine},
+    support::{hash::mix, unwind::caught},
     types::{NodeId, Time},
     wire::audit::{Inquiry, Report, Round, Strict},
 };

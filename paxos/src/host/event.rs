@@ -12,7 +12,7 @@ use super::{
 use crate::{
     core::{Message, PersistId},
     peers,
-    poison::Skip,
+    recovery::poison::Skip,
     types::{Accepted, Change, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Inquiry},
 };
@@ -49,7 +49,7 @@ pub(crate) enum Event {
     Connected(NodeId),
     /// The last connection to this peer broke.
     Disconnected(NodeId),
-    /// This disk is at the address that this node lists for the peer; see [`Contacts`](crate::identity::Contacts).
+    /// This disk is at the address that this node lists for the peer; see [`Contacts`](crate::cluster::identity::Contacts).
     Reached(NodeId, StorageId),
     /// A peer's liveness changed.
     Peer(peers::Change),

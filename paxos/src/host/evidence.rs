@@ -9,12 +9,12 @@ use super::{
     io::Io,
     job::{Job, JobKind},
     metadata::GroupMetadata,
-    unwind::lock,
 };
 use crate::{
     core::Evidence,
-    poison::{decode, encode},
+    recovery::poison::{decode, encode},
     snapshot::Metadata,
+    support::unwind::lock,
 };
 
 pub(crate) struct EvidenceStore {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     core::{Input, Output, Token},
-    recovery::BOOTSTRAP_ADVICE,
+    recovery::state::BOOTSTRAP_ADVICE,
     types::{Slot, Time},
 };
 

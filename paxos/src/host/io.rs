@@ -13,9 +13,9 @@ use super::{
     status::{DigestComparison, RepairStatus, StandbyStatus},
 };
 use crate::{
+    cluster::identity::Sighting,
     core::{Input, Message, Output, PersistId, Rejection, Tombstone, TransferRejection},
-    fence::Fence,
-    identity::Sighting,
+    recovery::fence::Fence,
     snapshot::SnapshotError,
     state_machine::ApplyCommand,
     types::{Ballot, ChangeRejection, GroupIdentity, Membership, NodeId, Slot, Time, WriteOp},

@@ -21,12 +21,12 @@ use super::{
     query::Failure,
     read_queue::SharedReader,
     steps::{Step, Steps},
-    unwind::caught,
 };
 use crate::{
     core::ChosenEntry,
     interpreter::Interpreter,
     state_machine::{MachineError, QueryError},
+    support::unwind::caught,
     types::{Slot, Time},
 };
 

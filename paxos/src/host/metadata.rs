@@ -2,9 +2,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use super::{store, unwind::lock};
+use super::store;
 use crate::{
     snapshot::{Metadata, SnapshotError, SnapshotStore},
+    support::unwind::lock,
     types::GroupId,
 };
 

@@ -31,10 +31,10 @@
 //! | a change of the interpreter's version | [`standby`] |
 //! | the stored evidence of rolled-back disks | [`evidence`] |
 //! | the part of the initial state that the log has not confirmed | [`foreign`] |
-//! | which senders belong to the group | [`Screen`](crate::identity::Screen) |
+//! | which senders belong to the group | [`Screen`](crate::cluster::identity::Screen) |
 //!
-//! The first three are shared through a [`Context`](context::Context). The others never call each other:
-//! [`Host`] connects them.
+//! The first three are shared through a [`Context`](context::Context). [`Host`] connects the others. Only
+//! [`standby`] calls two of them itself: [`audit`] to compare states, and [`repair`] to replace one.
 
 #![deny(clippy::disallowed_methods)]
 
@@ -73,7 +73,6 @@ mod stateless;
 mod status;
 mod steps;
 pub(crate) mod store;
-pub(crate) mod unwind;
 mod waiting;
 
 pub(crate) use self::{

@@ -12,13 +12,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    any_machine::AnyMachine,
-    unwind::{caught, lock},
-};
+use super::any_machine::AnyMachine;
 use crate::{
     core::Token,
     state_machine::{ParallelReader, QueryError, StateMachine},
+    support::unwind::{caught, lock},
     types::Slot,
 };
 

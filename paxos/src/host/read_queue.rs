@@ -12,11 +12,13 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    query::{Dispatched, Executed},
-    unwind::{caught, lock},
+use super::query::{Dispatched, Executed};
+use crate::{
+    core::Token,
+    state_machine::ParallelReader,
+    support::unwind::{caught, lock},
+    types::Time,
 };
-use crate::{core::Token, state_machine::ParallelReader, types::Time};
 
 /// A thread takes no further read after this long. The host then decides whether to continue: only it
 /// knows about abandoned reads and pending restores.

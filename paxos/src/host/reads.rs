@@ -23,11 +23,11 @@ use super::{
     offload::Offload,
     query::{Dispatched, Executed, Failure, Query, Read},
     read_queue::{ParallelRead, ReadQueue, SharedReader},
-    unwind::caught,
     waiting::{OpenRead, Waiter},
 };
 use crate::{
     core::{Input, Rejection, Token},
+    support::unwind::caught,
     types::{Ballot, Slot, Time},
 };
 

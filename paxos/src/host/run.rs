@@ -4,11 +4,12 @@ use std::{boxed::Box, format, mem, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{any_machine::AnyMachine, poison::Guard, unwind::caught};
+use super::{any_machine::AnyMachine, poison::Guard};
 use crate::{
     core::{ChosenEntry, Token},
-    poison::{Cause, scope},
+    recovery::poison::{Cause, scope},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
+    support::unwind::caught,
     types::{Slot, Time},
 };
 

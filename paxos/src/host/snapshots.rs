@@ -25,7 +25,7 @@ use super::{
 use crate::{
     core::{FetchStatus, Input, PersistId, Token},
     planted::{self, Bug},
-    poison::Skip,
+    recovery::poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::{MachineError, SnapshotSource},
     types::{NodeId, Slot, Time},

@@ -11,11 +11,12 @@ use std::{
     },
 };
 
-use super::{any_machine::AnyMachine, unwind::caught};
+use super::any_machine::AnyMachine;
 use crate::{
     recovery,
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
     state_machine::{Provenance, SnapshotSource},
+    support::unwind::caught,
     types::Slot,
 };
 
@@ -168,6 +169,6 @@ pub(super) fn restore(
         let inner =
             opened.map_or_else(|| store.open(own.group, upto), Ok).map_err(|error| error.to_string())?;
         let mut from = Cancellable { inner, cancel };
-        recovery::restore(machine, own, upto, &mut from).map_err(|error| error.to_string())
+        recovery::state::restore(machine, own, upto, &mut from).map_err(|error| error.to_string())
     })?
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, format, string::String, sync::Mutex, vec::Vec};
 
 use crate::{
-    host::unwind::lock,
+    support::unwind::lock,
     types::{GroupId, Slot},
 };
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{error::NodeError, tombstones};
-use crate::{host::unwind::lock, types::GroupId};
+use crate::{support::unwind::lock, types::GroupId};
 
 /// Groups whose addition or removal is in progress, or whose removal failed.
 pub(super) type UnfinishedGroups = Arc<Mutex<BTreeMap<GroupId, Unfinished>>>;

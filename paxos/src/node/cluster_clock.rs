@@ -12,8 +12,8 @@ use tokio::sync::watch;
 
 use super::{liveness::Liveness, running::Node};
 use crate::{
-    clock::{Clock, Micros, Reading, TOLERANCE, duration, micros},
-    opaque::Opaque,
+    cluster::clock::{Clock, Micros, Reading, TOLERANCE, duration, micros},
+    support::opaque::Opaque,
     types::NodeId,
 };
 

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use tokio::task::JoinSet;
 
 use super::environment::Environment;
-use crate::{host::unwind::lock, transport::Peer, types::NodeId};
+use crate::{support::unwind::lock, transport::Peer, types::NodeId};
 
 /// The timeout of one search.
 const SEARCH_WITHIN: Duration = Duration::from_secs(10);

@@ -17,8 +17,9 @@ use tokio::{
 
 use super::{event::Event, group::Group};
 use crate::{
-    host::{self, unwind::lock},
-    listing::{Listing, Places, Scope},
+    host,
+    recovery::listing::{Listing, Places, Scope},
+    support::unwind::lock,
     types::{MAX_MEMBERS, NodeId, Slot},
     wire::audit::{Inquiry, Listed},
 };

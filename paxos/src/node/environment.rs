@@ -16,8 +16,8 @@ use super::{
 use crate::{
     address_book::AddressBook,
     core,
-    host::unwind::lock,
     snapshot::SnapshotStore,
+    support::unwind::lock,
     transport::{Peer, Transport},
     types::{Identity, NodeId, Slot},
 };

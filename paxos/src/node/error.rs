@@ -3,7 +3,7 @@
 use std::string::String;
 
 use crate::{
-    recovery::OpenError, snapshot::SnapshotError, state_machine::MachineError, storage::StorageError,
+    recovery::state::OpenError, snapshot::SnapshotError, state_machine::MachineError, storage::StorageError,
     transport::TransportError,
 };
 

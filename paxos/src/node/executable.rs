@@ -8,7 +8,7 @@ use std::{
     vec::Vec,
 };
 
-use crate::hash::{mix, of_bytes};
+use crate::support::hash::{mix, of_bytes};
 
 /// The first sample holds the linker's build ID, if there is one.
 const SAMPLES: u64 = 32;

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{environment::Environment, liveness::Liveness, shared::Routes};
 use crate::{
-    host::unwind::lock,
+    support::unwind::lock,
     types::{GroupId, NodeId},
     wire::{Outgoing, gossip::Gossip},
 };

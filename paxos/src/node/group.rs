@@ -32,15 +32,18 @@ use super::{
 use crate::{
     core::Handover,
     error::{ChangeError, ProposeError, ReadError, TransferError},
-    fence::Fence,
     host::{
         self, DigestComparison, GroupStatus, InSync, Inspection, Obstacle, Query, Read, Request,
-        poison::Poison, unwind::lock,
+        poison::Poison,
     },
     metrics::GroupMetrics,
-    opaque::{Opaque, WeakOpaque},
+    recovery::fence::Fence,
     snapshot::SnapshotError,
     state_machine::StateMachine,
+    support::{
+        opaque::{Opaque, WeakOpaque},
+        unwind::lock,
+    },
     types::{Ballot, Change, ChangeRejection, GroupId, GroupIdentity, Membership, NodeId, Role, Slot},
 };
 

@@ -25,11 +25,14 @@ use super::{
     timekeeper::Timekeeper,
 };
 use crate::{
-    clock,
-    host::{self, unwind::lock},
-    identity::{Contacts, Sighting, Stranger},
+    cluster::{
+        clock,
+        identity::{Contacts, Sighting, Stranger},
+        relay::{self, Arrival},
+    },
+    host,
     peers::{self, Announcement, Beat, Change, Peers},
-    relay::{self, Arrival},
+    support::unwind::lock,
     transport::Transport,
     types::{Identity, Incarnation, NodeId, StorageId},
     wire::{Frame, Outgoing, Prefix, WireError},

@@ -98,4 +98,4 @@ pub use crate::host::{
     DigestComparison, GroupStatus, InSync, Obstacle, Read,
     poison::{Poison, PoisonState},
 };
-pub use crate::{fence::Fence, identity::Stranger};
+pub use crate::{cluster::identity::Stranger, recovery::fence::Fence};

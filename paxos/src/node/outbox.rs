@@ -4,7 +4,7 @@ use std::vec::Vec;
 
 use super::halt::Halt;
 use crate::{
-    host::unwind::caught,
+    support::unwind::caught,
     transport::{Outgoing, Transport},
     types::NodeId,
 };

@@ -4,8 +4,8 @@ use std::{fmt::Display, string::String, vec::Vec};
 
 use super::running::Node;
 use crate::{
-    host::unwind::lock,
     metrics::{Exposition, Kind, expose},
+    support::unwind::lock,
     types::NodeId,
 };
 

@@ -1,4 +1,4 @@
-//! Wraps a node's transport, so that every sender uses the [relays](crate::relay) without knowing of them.
+//! Wraps a node's transport, so that every sender uses the [relays](crate::cluster::relay) without knowing of them.
 
 use std::{
     boxed::Box,
@@ -14,9 +14,9 @@ use std::{
 use async_trait::async_trait;
 
 use crate::{
-    host::unwind::lock,
+    cluster::relay::{Arrival, Change, Relays},
     peers::Link,
-    relay::{Arrival, Change, Relays},
+    support::unwind::lock,
     transport::{Duplicate, Inbox, Outgoing, Peer, SendError, Transport, TransportCounters, TransportError},
     types::{Identity, NodeId, Time},
     wire::{Frame, WireError},

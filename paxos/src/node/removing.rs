@@ -15,10 +15,11 @@ use super::{
 };
 use crate::{
     core::{DurableState, Tombstone},
-    host::{store, unwind::lock},
-    poison,
+    host::store,
+    recovery::poison,
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
     storage::RecoveredGroup,
+    support::unwind::lock,
     types::{GroupId, GroupIdentity, Incarnation, Membership, Slot, WriteOp},
 };
 

@@ -14,11 +14,9 @@ use tracing::Span;
 use super::{admission::Weight, trace::Trace};
 use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
-    host::{
-        self, Query, Read,
-        unwind::{caught, lock},
-    },
+    host::{self, Query, Read},
     snapshot::SnapshotError,
+    support::unwind::{caught, lock},
     types::{Membership, NodeId, Slot, Time},
 };
 

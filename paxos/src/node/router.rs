@@ -22,9 +22,9 @@ use super::{
     shared::{Routes, Shared},
 };
 use crate::{
+    cluster::relay::Arrival,
     host,
     metrics::NodeMetrics,
-    relay::Arrival,
     transport::{Deliver, InboxClosed, Incoming, Transport},
     types::{Identity, NodeId},
     wire::{Frame, Frames, Outgoing, Prefix, WireError},
@@ -61,7 +61,7 @@ impl Router {
         decoded.ok()
     }
 
-    /// The [identity check](crate::identity) of the node, for frames of every kind.
+    /// The [identity check](crate::cluster::identity) of the node, for frames of every kind.
     fn admits(&self, frame: Frame<'_>) -> bool {
         let Prefix { cluster, from, storage, .. } = frame.prefix();
         let is_admitted = cluster == self.identity.cluster

@@ -34,13 +34,12 @@ use crate::{
     host::{
         self,
         poison::{Guard, Poison, PoisonState},
-        unwind::lock,
     },
     metrics::NodeMetrics,
-    opaque::Opaque,
     peers::Announcement,
-    recovery::LogState,
+    recovery::state::LogState,
     storage::{Finding, RecoveredGroup},
+    support::{opaque::Opaque, unwind::lock},
     types::{GroupId, Identity, Incarnation, NodeId, Slot},
     wire::Outgoing,
 };

@@ -22,10 +22,10 @@ use crate::{
         self,
         scrub::{self, Scan},
         store,
-        unwind::lock,
     },
     metrics::NodeMetrics,
     snapshot::{SnapshotError, SnapshotStore},
+    support::unwind::lock,
     types::{GroupId, Slot},
 };
 

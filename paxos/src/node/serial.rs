@@ -9,7 +9,7 @@ use std::{
 
 use tokio::{sync::oneshot, task::spawn_blocking};
 
-use crate::host::unwind::{caught, lock};
+use crate::support::unwind::{caught, lock};
 
 type Job = Box<dyn FnOnce() + Send>;
 

@@ -28,10 +28,10 @@ use super::{
 use crate::{
     core::DurableState,
     error::{ProposeError, ReadError},
-    fence::Fence,
-    host::{DigestComparison, End, GroupStatus, poison::Guard, unwind::lock},
+    host::{DigestComparison, End, GroupStatus, poison::Guard},
     metrics::GroupMetrics,
-    opaque::Opaque,
+    recovery::fence::Fence,
+    support::{opaque::Opaque, unwind::lock},
     types::{Ballot, GroupId, GroupIdentity, Membership, NodeId, Slot},
     wire::skip::{SkipFrame, SkipMessage},
 };

@@ -57,18 +57,23 @@ use super::{
 };
 use crate::{
     core::Start,
-    fence::Fence,
     host::{
         AnyMachine, EvidenceStore, GroupMetadata, Host, Loaded, RepairRecord, RepairStatus, Settings, Setup,
         poison::Guard,
-        unwind::{caught, lock},
     },
     metrics::{GroupMetrics, NodeMetrics},
-    opaque::Opaque,
-    recovery::{self, BOOTSTRAP_ADVICE, LogState, OpenError, Opened},
+    recovery::{
+        self,
+        fence::Fence,
+        state::{BOOTSTRAP_ADVICE, LogState, OpenError, Opened},
+    },
     snapshot::{Found, SnapshotHeader, SnapshotStore},
     state_machine::{MachineError, Provenance, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},
+    support::{
+        opaque::Opaque,
+        unwind::{caught, lock},
+    },
     transport::{self, Transport},
     types::{Accepted, Ballot, ChosenMembership, GroupId, Membership, Slot},
 };
@@ -333,7 +338,7 @@ impl Node {
             let began = Instant::now();
             let before = machine.applied();
             let open = move |store: Option<&dyn SnapshotStore>, machine: &mut dyn StateMachine| {
-                recovery::open(store, own, log, machine)
+                recovery::state::open(store, own, log, machine)
             };
             let (machine, opened) = self.prepare_machine(group, machine, open).await?;
             let node = self.environment.identity.node;
@@ -520,7 +525,7 @@ impl Node {
         let identity = self.environment.identity;
         if self.is_alone(in_force) {
             let what = format!("is at slot {slot} of another log, and the group has no other member");
-            return Err(recovery::foreign(Provenance::new(identity, group), &what).into());
+            return Err(recovery::state::foreign(Provenance::new(identity, group), &what).into());
         }
         tracing::error!(
             %group, node = %identity.node, %slot,

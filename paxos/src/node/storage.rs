@@ -42,9 +42,10 @@ use super::{
 };
 use crate::{
     core::PersistId,
-    host::{self, Loaded, unwind::lock},
+    host::{self, Loaded},
     metrics::NodeMetrics,
     storage::{Recovered, Storage, StorageError},
+    support::unwind::lock,
     transport::{Outgoing, Transport},
     types::{GroupId, NodeId, Slot, WriteBatch, WriteOp},
 };

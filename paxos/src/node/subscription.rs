@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{
     core::batch,
-    host::unwind::lock,
-    poison::Skip,
+    recovery::poison::Skip,
     replay::{self, ReplayError},
     snapshot::{Origins, SnapshotHeader},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
+    support::unwind::lock,
     types::{Entry, EntryKind, Slot},
 };
 

@@ -1,4 +1,4 @@
-//! Runs the [rule for cluster time](crate::clock) on a node's clocks.
+//! Runs the [rule for cluster time](crate::cluster::clock) on a node's clocks.
 
 use std::{
     collections::BTreeSet,
@@ -15,9 +15,9 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{clock::Clock as Monotonic, shared::Routes};
 use crate::{
-    clock::{Alarm, Clock, Micros, Reading, Sample, duration, micros},
-    host::unwind::lock,
+    cluster::clock::{Alarm, Clock, Micros, Reading, Sample, duration, micros},
     peers::Peers,
+    support::unwind::lock,
     types::NodeId,
     wire::time::Report,
 };

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{
     core::Tombstone,
-    host::unwind::lock,
     storage::{Recovered, StorageError},
+    support::unwind::lock,
     types::{Ballot, Entry, EntryKind, GroupId, Slot, WriteOp},
 };
 

@@ -29,7 +29,7 @@ use tokio::runtime;
 
 use super::{environment::Environment, outbox::Outbox};
 use crate::{
-    host::unwind::lock,
+    support::unwind::lock,
     types::{GroupId, NodeId},
     wire::Outgoing,
 };

@@ -38,11 +38,11 @@ use super::{
     watchdog::{Activity, Parked, Watchdog},
 };
 use crate::{
-    host::{
-        self, Budget, End, Read,
+    host::{self, Budget, End, Read},
+    support::{
+        opaque::{Opaque, WeakOpaque},
         unwind::{caught, lock},
     },
-    opaque::{Opaque, WeakOpaque},
     types::{GroupId, Time},
 };
 

@@ -29,10 +29,10 @@ use super::{
 };
 use crate::{
     error::ChangeError,
-    host::unwind::lock,
     node::{Group, Node},
     planted::{self, Bug},
     service::Origin,
+    support::unwind::lock,
     types::{Change, GroupId, Membership},
 };
 

@@ -10,7 +10,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    fence::Fence,
+    recovery::fence::Fence,
     types::{GroupId, Membership, NodeId, StorageId},
 };
 

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::map::{GroupEntry, MAX_GROUPS, Map, Move, NodeEntry, Policy};
 use crate::{
-    fence::Fence,
     planted::{self, Bug},
+    recovery::fence::Fence,
     types::{GroupId, Member, Membership, NodeId, StorageId},
 };
 

@@ -6,8 +6,8 @@ use std::{vec, vec::Vec};
 
 use super::map::{GroupEntry, Map, Move};
 use crate::{
-    fence::Fence,
     planted::{self, Bug},
+    recovery::fence::Fence,
     types::{Change, Member, Membership, NodeId, Role, StorageId},
 };
 

@@ -11,7 +11,7 @@ use super::{
     voters::Health,
 };
 use crate::{
-    fence::Fence,
+    recovery::fence::Fence,
     types::{GroupId, NodeId, StorageId},
 };
 

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     interpreter::Interpreter,
-    poison::scope,
+    recovery::poison::scope,
     state_machine::{
         ApplyCommand, Chosen, Contents, DigestSource, Digests, MachineError, ParallelReader, Persistent,
         QueryError, SnapshotSource, StateMachine, Visit,

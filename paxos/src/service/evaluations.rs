@@ -18,8 +18,8 @@ use tokio::{
 
 use crate::{
     error::ReadError,
-    host::unwind::lock,
     planted::{self, Bug},
+    support::unwind::lock,
 };
 
 /// Half of the reads that a group admits under overload.

@@ -17,6 +17,31 @@
 //!
 //! Numbers are big-endian, and times are milliseconds since the Unix epoch. A stamp and a raise each begin a CBOR array that
 //! no service can decode, so a node that runs only the sessions halts at them. No CBOR value begins with 0xFF.
+//!
+//! # Prefixes
+//!
+//! These bytes set the library's own messages apart from a service's CBOR. They are stored or sent to older nodes, so none
+//! may change or be reused. A node that does not know a command halts at an array, and ignores one that begins with 0xFF.
+//!
+//! | prefix | begins | defined in |
+//! |---|---|---|
+//! | `\x82\xf0\x5b` | a migration with a time | `backends/src/sql/migration.rs` |
+//! | `\x82\xf1\x5b` | the seed of a migration | `backends/src/sql/migration.rs` |
+//! | `\x82\xf3` | a command that is executed if it is due | `paxos/src/typed/service.rs` |
+//! | `\x83\xf1\x1a` | a raise | `paxos/src/service/format.rs` |
+//! | `\x84\xf2` | a stamp | `paxos/src/service/format.rs` |
+//! | `\x85\xef\x1b` | an idempotency key | `paxos/src/service/idempotency/key.rs` |
+//! | `\xffbehavior` | the command that fixes the behavior of an empty database | `backends/src/sql/behavior.rs` |
+//! | `\xfffingerprint` | the command at which replicas hash their databases | `backends/src/sql/fingerprint.rs` |
+//! | `\xffinterpreter` | a command that switches or confirms the interpreter's version | `paxos/src/state_machine/interpreter.rs` |
+//! | `\xffmigrate` | a migration | `backends/src/sql/migration.rs` |
+//! | `\xffversion` | the command that records the version of SQLite | `backends/src/sql/version.rs` |
+//! | `\xffF` | a query of the feed | `paxos/src/service/format.rs` |
+//! | `\xffP` | a query, and its answer, with the feed's position | `paxos/src/service/format.rs` |
+//! | `\xffT` | the query for the next timer | `paxos/src/service/format.rs` |
+//!
+//! In place of a reply, 0xFF and one more byte are the `Refusal` of an idempotency key. An entry's first byte, from 0 to 3,
+//! belongs to `sessions`.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 

@@ -20,9 +20,9 @@ use super::{
 };
 use crate::{
     error::ProposeError,
-    host::unwind::lock,
     node::{ClusterClock, Group, Liveness, Moment},
     sessions::{Call, DEFERRED},
+    support::unwind::lock,
     types::{Ballot, Membership},
 };
 

@@ -14,8 +14,8 @@ use super::{
 };
 use crate::{
     error::ProposeError,
-    host::unwind::caught,
     node::Read,
+    support::unwind::caught,
     typed::{Service, TypedError, check_command, decode_reply, encode_query, ordered_digest},
 };
 

@@ -21,9 +21,9 @@ use super::{
 };
 use crate::{
     error::ProposeError,
-    host::unwind::lock,
     planted::{self, Bug},
     sessions::{Call, Command, DEFERRED, Link, Outcomes},
+    support::unwind::lock,
 };
 
 pub(super) struct Intake {

@@ -24,9 +24,9 @@ use super::{
 use crate::{
     core::Append,
     error::{ProposeError, ReadError},
-    host::unwind::lock,
     planted::{self, Bug},
     sessions::{Command, SessionId},
+    support::unwind::lock,
     typed::IF_DUE,
     types::Slot,
 };

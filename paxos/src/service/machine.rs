@@ -27,13 +27,13 @@ use super::{
 use crate::{
     forward_state_machine,
     interpreter::Interpreter,
-    poison::scope,
+    recovery::poison::scope,
     sessions::Sessions,
-    splitmix::mix,
     state_machine::{
         Chosen, DigestSource, Digests, MachineError, ParallelReader, Persistent, Provenance, QueryError,
         SnapshotSource, StateMachine,
     },
+    support::splitmix::mix,
     typed::{
         Service, Typed, TypedStateMachine,
         context::{self, Stamp},

@@ -67,7 +67,7 @@
 //!
 //! # Parts
 //!
-//! A `Replica` is itself built from parts that you can use directly, as `kvstore` does for its own command format.
+//! A program with its own command format, such as `kvstore`, can use these parts instead of a `Replica`.
 //!
 //! | part | what it adds |
 //! |---|---|

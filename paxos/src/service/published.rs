@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 
 use super::{state::State, versions::Versions, watchers::Watchers};
 use crate::{
-    host::unwind::lock,
     node::{ClusterClock, Moment},
+    support::unwind::lock,
     typed::context::{QueryClock, Stamp},
 };
 

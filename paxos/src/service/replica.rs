@@ -28,12 +28,14 @@ use super::{
 };
 use crate::{
     error::{ProposeError, ReadError},
-    host::unwind::{caught, lock},
     node::{Group, Node, NodeError, Read},
-    opaque::Opaque,
     planted::{self, Bug},
     sessions::{Batcher, ClientOptions, Link, Proposer},
     state_machine::StateMachine,
+    support::{
+        opaque::Opaque,
+        unwind::{caught, lock},
+    },
     typed::{Service, decode_command, decode_query, topics::Topic},
     types::{GroupId, Membership, NodeId, Slot},
 };

@@ -23,8 +23,8 @@ use super::{
 use crate::{
     planted::{self, Bug},
     sessions::Command,
-    splitmix::mix,
     state_machine::{ApplyCommand, MachineError},
+    support::splitmix::mix,
     typed::context::{Stamp, TOKENS_PER_MILLISECOND},
     types::Ballot,
 };

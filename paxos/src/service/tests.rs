@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{format::Uptime, *};
 use crate::{
-    poison::scope,
+    recovery::poison::scope,
     sessions::{Answer, Call, Command, Sessions},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
     testing::state_machine::{check, check_wrapper},

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 
 use super::error::Error;
 use crate::{
-    host::unwind::lock,
+    support::unwind::lock,
     typed::topics::{Changed, Topic},
 };
 

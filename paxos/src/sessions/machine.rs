@@ -15,7 +15,7 @@ use super::{
 use crate::{
     forward_state_machine,
     interpreter::Interpreter,
-    poison::scope,
+    recovery::poison::scope,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, Digests, MachineError, Persistent, Provenance, SnapshotSource,
         StateMachine,

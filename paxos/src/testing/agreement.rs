@@ -24,11 +24,11 @@ use self::{
     sample::Sample,
 };
 use crate::{
-    host::unwind::{caught, lock},
-    poison::scope,
+    recovery::poison::scope,
     service::{self, Machine},
     sessions::Answer,
     state_machine::{ApplyCommand, Chosen, StateMachine},
+    support::unwind::{caught, lock},
     typed,
     types::Slot,
 };

@@ -1,6 +1,6 @@
 //! The digest by which the suites compare machines.
 
-use crate::{hash::mix, state_machine::StateMachine};
+use crate::{state_machine::StateMachine, support::hash::mix};
 
 /// What replicas of one release compare, whichever of the two methods for digests the machine implements.
 pub(crate) fn digest_of(machine: &(impl StateMachine + ?Sized)) -> Option<u64> {

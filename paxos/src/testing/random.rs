@@ -13,7 +13,7 @@ impl Random {
 
     /// The next 64 bits.
     pub const fn bits(&mut self) -> u64 {
-        crate::splitmix::next(&mut self.0)
+        crate::support::splitmix::next(&mut self.0)
     }
 
     /// A number below `bound`, or zero if `bound` is zero.

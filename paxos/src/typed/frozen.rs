@@ -23,9 +23,9 @@ use super::{
     codec::{self, MAX_LEVELS},
 };
 use crate::{
-    hash,
     snapshot::{joined, on_deep_stack},
     state_machine::{Contents, DigestSource, Digests, MachineError, SnapshotSource, Visit},
+    support::hash,
 };
 
 const SLOW_CLONE: Duration = Duration::from_millis(50);

@@ -21,7 +21,7 @@ use super::{
     writer::FrameWriter,
 };
 use crate::{
-    listing::{Listing, Scope},
+    recovery::listing::{Listing, Scope},
     types::{GroupId, Identity, Slot},
 };
 

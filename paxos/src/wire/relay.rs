@@ -1,4 +1,4 @@
-//! The frames that cross a broken link by way of a third node: see [`relay`](crate::relay).
+//! The frames that cross a broken link by way of a third node: see [`relay`](crate::cluster::relay).
 //!
 //! ```text
 //! relayed  = kind 253, origin endpoint, target endpoint, is_bulk u8, length u32, a complete frame or nothing

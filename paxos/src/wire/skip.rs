@@ -19,7 +19,7 @@ use super::{
     writer::FrameWriter,
 };
 use crate::{
-    poison::Skip,
+    recovery::poison::Skip,
     types::{GroupId, GroupIdentity, Identity},
 };
 

@@ -14,7 +14,7 @@ use rusty_leveldb::{
 };
 
 use super::table;
-use crate::leveldb::{
+use crate::log::leveldb::{
     env::{name_of, unsupported},
     files::Files,
 };

@@ -11,14 +11,16 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    files::read_exact_at,
     kv::{
         Scan,
         layers::{Source, VisitChange},
     },
-    leveldb::{
-        manifest::TableFile,
-        scan::{FOOTER_BYTES, contents, entries, take_handle},
+    log::{
+        files::read_exact_at,
+        leveldb::{
+            manifest::TableFile,
+            scan::{FOOTER_BYTES, contents, entries, take_handle},
+        },
     },
 };
 

@@ -41,6 +41,7 @@
 //! | start with | to |
 //! |---|---|
 //! | [`Server`] | define the program: its state, routes, tasks, flags and subcommands |
+//! | `Server::key_value` (feature `kv`) | keep the state in a key-value engine, such as LevelDB or redb |
 //! | `Server::sqlite` (feature `sql`) | keep the state in a SQLite database |
 //! | [`Server::embed`] | run a [`Node`] inside a program that has its own `main` |
 //! | [`Server::sharded`] | hold more data than fits on one machine |

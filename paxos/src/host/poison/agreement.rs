@@ -11,7 +11,7 @@
 use std::{collections::BTreeMap, format, string::String, vec, vec::Vec};
 
 use crate::{
-    poison::Skip,
+    recovery::poison::Skip,
     types::{Member, Membership, NodeId, Role, Slot, StorageId},
     wire::skip::{Request, Vote},
 };

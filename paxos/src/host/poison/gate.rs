@@ -14,7 +14,7 @@ use std::{
 };
 
 use crate::{
-    host::unwind::lock,
+    support::unwind::lock,
     types::{NodeId, StorageId},
 };
 

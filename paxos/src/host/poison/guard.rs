@@ -33,11 +33,12 @@ use super::{
     report::{Poison, PoisonState},
 };
 use crate::{
-    host::{metadata::GroupMetadata, store, unwind::lock},
+    host::{metadata::GroupMetadata, store},
     planted::{self, Bug},
-    poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
+    recovery::poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
     snapshot::{Metadata, SnapshotError},
     state_machine::{ApplyCommand, MachineError},
+    support::unwind::lock,
     types::{GroupId, Incarnation, NodeId, ProposalId, Slot},
     wire::skip::{Request, Vote},
 };

@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, sync::Arc, vec::Vec};
 
 use super::guard::Guard;
 use crate::{
-    identity::belongs_to_group,
-    poison::Skip,
+    cluster::identity::belongs_to_group,
+    recovery::poison::Skip,
     types::{GroupIdentity, Membership, NodeId, StorageId},
     wire::skip::{SkipMessage, Vote},
 };

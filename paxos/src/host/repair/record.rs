@@ -15,10 +15,10 @@ use crate::{
         job::{Job, JobKind},
         metadata::GroupMetadata,
         store,
-        unwind::lock,
     },
-    poison::{decode, encode},
+    recovery::poison::{decode, encode},
     snapshot::Metadata,
+    support::unwind::lock,
     types::NodeId,
 };
 

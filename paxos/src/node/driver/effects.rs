@@ -10,7 +10,7 @@ use tokio::{
 use super::{callers::Callers, subscribers::Subscribers};
 use crate::{
     core::{Input, Message, Output, PersistId, Replica},
-    host::{self, Answer, AnyMachine, Io, Job, JobKind, Notice, Run, unwind::lock},
+    host::{self, Answer, AnyMachine, Io, Job, JobKind, Notice, Run},
     node::{
         environment::Environment,
         event::Event,
@@ -23,6 +23,7 @@ use crate::{
         tombstones,
         watchdog::Activity,
     },
+    support::unwind::lock,
     types::{Identity, NodeId, Slot, Time, WriteOp},
     wire::{Envelope, Outgoing, audit::AuditMessage},
 };

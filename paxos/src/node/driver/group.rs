@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     core::PersistId,
-    host::{self, Budget, End, Host, Read, Request, poison::PoisonState, unwind::lock},
+    host::{self, Budget, End, Host, Read, Request, poison::PoisonState},
     node::{
         admission::Weight,
         environment::Environment,
@@ -19,6 +19,7 @@ use crate::{
         request::{Caller, ReadRequest, Reader, Reply, UserRequest},
         shared::Shared,
     },
+    support::unwind::lock,
     types::Time,
 };
 

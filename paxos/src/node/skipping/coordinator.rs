@@ -8,7 +8,7 @@ use super::voting::REPEAT;
 use crate::{
     host::poison::Agreement,
     node::{group::Group, shared::Shared},
-    poison::Skip,
+    recovery::poison::Skip,
     state_machine::ApplyCommand,
     types::{NodeId, ProposalId, Slot},
     wire::skip::SkipMessage,

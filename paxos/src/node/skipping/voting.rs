@@ -9,11 +9,9 @@ use tokio::{
 };
 
 use crate::{
-    host::{
-        poison::{Participant, Reaction},
-        unwind::lock,
-    },
+    host::poison::{Participant, Reaction},
     node::{environment::Environment, event::Event, exchange::Received, shared::Shared},
+    support::unwind::lock,
     wire::skip::{SkipFrame, SkipMessage},
 };
 

@@ -14,15 +14,15 @@ use super::super::{
 use super::Compiled;
 use crate::{
     core::Tombstone,
-    host::AnyMachine,
     host::{
+        AnyMachine,
         store::{self, Cancel},
-        unwind::lock,
     },
-    recovery::{LogState, OpenError, Opened},
+    recovery::state::{LogState, OpenError, Opened},
     snapshot::{Found, Origins, SnapshotHeader, SnapshotStore, checkpoint},
     state_machine::{Chosen, MachineError, Provenance, StateMachine},
     storage::RecoveredGroup,
+    support::unwind::lock,
     types::{Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Member, Membership, WriteOp},
 };
 

@@ -3,7 +3,7 @@
 use std::{format, sync::Arc, vec::Vec};
 
 use super::super::{environment::Environment, running::Node};
-use crate::{identity::Stranger, transport::Duplicate};
+use crate::{cluster::identity::Stranger, transport::Duplicate};
 
 impl Node {
     /// The processes seen in the last minute that run on a copy of some node's disk, typically a backup that

@@ -1,4 +1,4 @@
-//! Starting a log at a [fence](crate::fence).
+//! Starting a log at a [fence](crate::recovery::fence).
 
 use std::{format, sync::Arc, vec};
 
@@ -11,10 +11,9 @@ use super::super::{
     storage::{Done, Job, Write},
 };
 use crate::{
-    fence::Fence,
-    host::unwind::lock,
-    recovery::LogState,
+    recovery::{fence::Fence, state::LogState},
     state_machine::StateMachine,
+    support::unwind::lock,
     types::{GroupId, Slot},
 };
 

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::key::{Keyed, Refusal};
-use crate::{
+use crate::support::{
     hash::{mix, of_bytes},
-    host::unwind::lock,
+    unwind::lock,
 };
 
 const MAGIC: [u8; 4] = *b"PSVK";

@@ -9,7 +9,7 @@ use tokio::{
 };
 use tracing::Span;
 
-use crate::{error::ProposeError, host::unwind::lock, sessions::client::SessionError};
+use crate::{error::ProposeError, sessions::client::SessionError, support::unwind::lock};
 
 /// About what a call takes in addition to its command.
 pub(super) const CALL_BYTES: usize = 256;

@@ -11,9 +11,9 @@ use bytes::Bytes;
 
 use super::sample::Sample;
 use crate::{
-    host::unwind::caught,
     service,
     state_machine::{ApplyCommand, Chosen, DigestSource, StateMachine},
+    support::unwind::caught,
     types::Slot,
 };
 

@@ -3,7 +3,7 @@
 use std::{format, string::String, time::UNIX_EPOCH, vec::Vec};
 
 use crate::{
-    listing::Places,
+    recovery::listing::Places,
     state_machine::{Digests, StateMachine},
 };
 

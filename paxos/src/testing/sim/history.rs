@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::oracle::{Check, Violation, ensure};
 use crate::{
     core::{ChosenEntry, Command, Token, batch},
-    poison::Skip,
+    recovery::poison::Skip,
     state_machine::ApplyCommand,
     types::{Ballot, Entry, EntryKind, Incarnation, NodeId, ProposalId, Slot},
 };

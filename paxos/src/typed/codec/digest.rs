@@ -6,7 +6,7 @@ use std::{io, vec::Vec};
 use ciborium_ll::Header;
 
 use super::{item::Sink, order::Order};
-use crate::hash::{mix, of_bytes};
+use crate::support::hash::{mix, of_bytes};
 
 /// Hashes one value. The order of array elements and map entries counts only if it is `STRICT`, and significant.
 #[derive(Default)]

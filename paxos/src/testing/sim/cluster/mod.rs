@@ -29,8 +29,8 @@ use super::{
 };
 use crate::{
     core::Token,
-    fence::Fence,
     host::{self, Read},
+    recovery::fence::Fence,
     types::{Member, Membership, NodeId, Slot, Time},
     wire::skip::SkipMessage,
 };

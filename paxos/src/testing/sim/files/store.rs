@@ -11,12 +11,12 @@ use bytes::Bytes;
 
 use super::contents::{Files, Stored};
 use crate::{
-    host::unwind::lock,
     snapshot::{
         CheckpointStore, Chunk, Found, Metadata, MetadataStore, Received, SnapshotError, SnapshotHeader,
         SnapshotStore,
     },
     state_machine::SnapshotSource,
+    support::unwind::lock,
     testing::sim::{erased::write_source, oracle::Violation},
     types::{GroupId, NodeId, Slot},
 };

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     host::{Event, poison::Agreement},
-    poison::Skip,
+    recovery::poison::Skip,
     testing::sim::{
         cluster::{Cluster, Instance, Node},
         coverage::MachineEvent,

@@ -4,8 +4,8 @@ use std::{format, vec, vec::Vec};
 
 use super::{calm::align, recovery::becomes_healthy};
 use crate::{
-    fence::Fence,
     host,
+    recovery::fence::Fence,
     testing::sim::{
         cluster::{Cluster, index_of},
         coverage::MachineEvent,

@@ -4,8 +4,8 @@ use std::{format, vec, vec::Vec};
 
 use super::recovery::{becomes_healthy, dispensable_node, wipe};
 use crate::{
+    cluster::identity::{Screen, Verdict},
     core::{Config, Input, Output, Replica, Start, Token},
-    identity::{Screen, Verdict},
     testing::sim::{
         cluster::{Cluster, Node, Startup, group_id, index_of},
         coverage::MachineEvent,

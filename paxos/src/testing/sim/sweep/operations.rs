@@ -4,9 +4,8 @@ use std::{format, string::String, vec, vec::Vec};
 
 use super::skipping::Skipping;
 use crate::{
-    fence::Fence,
     host::Request,
-    poison::Skip,
+    recovery::{fence::Fence, poison::Skip},
     testing::sim::{
         cluster::{Cluster, Partition, group_id},
         faults::{MS, SECOND},

@@ -17,7 +17,7 @@ use super::{
     schedule::{Fault, Schedule},
 };
 use crate::{
-    host::unwind::lock,
+    support::unwind::lock,
     testing::sim::{Random, Violation, Workload},
 };
 

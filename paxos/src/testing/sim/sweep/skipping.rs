@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, vec::Vec};
 
 use crate::{
     host::poison::Agreement,
-    poison::Skip,
+    recovery::poison::Skip,
     testing::sim::{
         cluster::{Cluster, Node},
         faults::MS,

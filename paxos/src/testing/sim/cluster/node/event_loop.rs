@@ -7,10 +7,9 @@ use bytes::Bytes;
 use super::hardware::Hardware;
 use crate::{
     address_book::AddressBook,
+    cluster::{identity::Contacts, relay::Relays},
     core::Config,
-    identity::Contacts,
     peers::{Beat, Peers},
-    relay::Relays,
     testing::sim::{
         cluster::{group::Group, world::World},
         faults::{Fault, MS},

@@ -30,8 +30,8 @@ use super::{
 };
 use crate::{
     core::{Phase, Status},
-    fence::Fence,
     host,
+    recovery::fence::Fence,
     testing::sim::{
         coverage::Event,
         disk::DiskState,

@@ -6,7 +6,7 @@ use super::event_loop::Context;
 use crate::{
     core::{Alarm, Input, Message, Output, Phase, Replica, Standing, Status},
     host::{DigestComparison, Run},
-    recovery::Opened,
+    recovery::state::Opened,
     state_machine::StateMachine,
     testing::sim::{
         cluster::{

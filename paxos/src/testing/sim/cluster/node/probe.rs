@@ -15,11 +15,11 @@ use std::{
 use bytes::{Buf, Bytes};
 
 use crate::{
-    host::unwind::lock,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, Digests, MachineError, ParallelReader, QueryError, ReadView,
         SnapshotSource, StateMachine,
     },
+    support::unwind::lock,
     testing::{
         database::Interrupted,
         sim::{

@@ -8,11 +8,11 @@ use super::{
     instance::{Instance, Item, Stop},
 };
 use crate::{
+    cluster::relay::{self, Arrival},
     core::PersistId,
-    fence::Fence,
     host::{Budget, End, Event},
     peers::{Beat, Change},
-    relay::{self, Arrival},
+    recovery::fence::Fence,
     snapshot::SnapshotStore,
     testing::sim::{
         cluster::{

@@ -12,7 +12,10 @@ use super::{
 use crate::{
     core::Start,
     host::{EvidenceStore, GroupMetadata, Host, RepairRecord, Settings, Setup, Stateless, poison::Guard},
-    recovery::{self, LogState, Opened},
+    recovery::{
+        self,
+        state::{LogState, Opened},
+    },
     snapshot::SnapshotStore,
     testing::sim::{
         coverage::{Coverage, Event, MachineEvent},
@@ -114,8 +117,9 @@ fn open_machine(
     let state = cx.hardware.disk.durable.group(cx.group.id());
     let log = LogState { is_empty: *state == DiskState::default(), trimmed: state.trimmed };
     let opened =
-        call_machine(id, || Ok(recovery::open(store, own, log, &mut *machine)))?.map_err(|error| {
-            let oracle = if matches!(error, recovery::OpenError::Foreign(_)) { FOREIGN } else { "machine" };
+        call_machine(id, || Ok(recovery::state::open(store, own, log, &mut *machine)))?.map_err(|error| {
+            let oracle =
+                if matches!(error, recovery::state::OpenError::Foreign(_)) { FOREIGN } else { "machine" };
             Violation::new(oracle, format!("{id}: {error}"))
         })?;
     cx.hardware.files[group].lock().set_checkpoint_usable(opened.is_checkpoint);

@@ -1,0 +1,9 @@
+//! Small utilities that know nothing of the protocol.
+
+#[cfg(feature = "runtime")]
+pub(crate) mod hash;
+#[cfg(feature = "runtime")]
+pub(crate) mod opaque;
+pub(crate) mod splitmix;
+#[cfg(feature = "runtime")]
+pub(crate) mod unwind;
