@@ -65,7 +65,7 @@
 //! | [`placement`] | more data than one machine holds: many groups, each on a few nodes, moved and repaired automatically |
 //! | [`StateMachine`], [`sessions`], [`router`] | the lower level: your own formats, exactly-once retries, and several machines in one group |
 //! | [`snapshot`], [`replay`] | snapshot stores, and offline recovery from one node's storage |
-//! | [`metrics`] | counters, gauges and histograms in the Prometheus text format |
+//! | [`metrics`], [`alarm`] | counters, gauges and histograms in the Prometheus text format, and problems that need an operator |
 //!
 //! # For authors of plug-ins
 //!
@@ -103,6 +103,8 @@ extern crate alloc;
 extern crate std;
 
 pub mod address_book;
+#[cfg(feature = "runtime")]
+pub mod alarm;
 #[cfg(feature = "runtime")]
 mod cluster;
 pub mod core;

@@ -299,23 +299,24 @@ impl Quarantine {
     pub(crate) const ADVICE: &str = "do not delete its files, which may hold the only copy of some writes. If a \
         majority of the voters is healthy, stop the node, move its data directory away with any files of the \
         state machine, and start it empty";
+
+    pub(crate) fn cause(self) -> alloc::string::String {
+        match self {
+            Self::Diverged { slot } => alloc::format!(
+                "this replica is quarantined: its log or state at slot {slot} differs from the majority's. \
+                 Either this node is faulty, or the majority has lost writes of which it holds the only copy"
+            ),
+            Self::RolledBack { slot } => alloc::format!(
+                "this replica is quarantined: its store held the log up to slot {slot} but was rolled back \
+                 to an older state, for example from a VM image"
+            ),
+        }
+    }
 }
 
 impl fmt::Display for Quarantine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Diverged { slot } => write!(
-                f,
-                "this replica is quarantined: its log or state at slot {slot} differs from the majority's. \
-                 Either this node is faulty, or the majority has lost writes of which it holds the only copy"
-            )?,
-            Self::RolledBack { slot } => write!(
-                f,
-                "this replica is quarantined: its store held the log up to slot {slot} but was rolled back \
-                 to an older state, for example from a VM image"
-            )?,
-        }
-        write!(f, "; {}", Self::ADVICE)
+        write!(f, "{}; {}", self.cause(), Self::ADVICE)
     }
 }
 

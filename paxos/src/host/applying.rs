@@ -1,11 +1,13 @@
 //! Applies chosen commands: in the cycle, or in a job if they may be slow. Pauses before a poison command.
 
-use std::{boxed::Box, string::ToString, time::Duration};
+use std::{boxed::Box, string::String, time::Duration};
 
 use tracing::{Span, debug_span};
 
 use super::{
+    condition::Condition,
     context::{Budget, Context, End},
+    health::Cause,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind},
     offload::Offload,
@@ -52,9 +54,9 @@ impl Applying {
                     return Some(run);
                 }
                 Admission::Split(upto) => cx.machine.steps.put_back(Step::Apply(run.split_after(upto))),
-                Admission::Pause(limit) => {
+                Admission::Pause { limit, why } => {
                     cx.machine.steps.put_back(Step::Apply(run));
-                    self.pause(cx, limit);
+                    self.pause(cx, limit, why);
                     return None;
                 }
             }
@@ -100,7 +102,7 @@ impl Applying {
         let Applied { machine, damage, mut run, began } = applied;
         // If the run failed, its proposers get `Unknown` when the group ends, since their commands were
         // chosen.
-        let machine = machine.map_err(|error| End::Halted(error.to_string()))?;
+        let machine = machine.map_err(|error| End::of_failure(&error))?;
         let now = cx.io.clock();
         if let Some(damage) = damage {
             cx.machine.reclaim_broken(machine, damage);
@@ -112,9 +114,9 @@ impl Applying {
         cx.io.applied(&run, &*machine, took, now);
         cx.machine.reclaim(machine, run.upto);
         if cx.machine.interpreter().is_some() {
-            cx.machine.refresh_interpreter();
+            cx.refresh_interpreter();
         }
-        if cx.machine.withheld.is_some() {
+        if !cx.group.is_visible() {
             withhold_replies(cx, &run);
         }
         if run.is_declared_slow {
@@ -141,13 +143,10 @@ impl Applying {
     }
 
     #[cold]
-    fn pause<I: Io>(&mut self, cx: &mut Context<'_, I>, limit: Option<Duration>) {
+    fn pause<I: Io>(&mut self, cx: &mut Context<'_, I>, limit: Option<Duration>, why: String) {
         cx.machine.steps.is_paused = true;
         self.retry_at = limit.map(|limit| cx.now.plus(limit));
-        cx.group.metrics.alarms.increment();
-        cx.group.metrics.halted.set(1);
-        let why = cx.pause_reason().unwrap_or_default();
-        log!(error, cx, "alarm: the state machine is {why}");
+        cx.group.health.enter(Condition::Paused, why);
         self.retire_if_paused(cx);
         let guard = cx.group.guard.clone();
         cx.io.spawn(Job::new(JobKind::SaveProgress, move |_| guard.save_progress()));
@@ -179,7 +178,7 @@ impl Applying {
     pub(super) fn resume<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         cx.machine.steps.is_paused = false;
         self.retry_at = None;
-        cx.group.metrics.halted.set(0);
+        cx.group.health.leave(Cause::Paused);
     }
 
     /// A paused leader still replicates, but its service cannot perform a leader's duties.

@@ -186,7 +186,7 @@ impl Audit {
         }
         if let Some((leader, is_urgent)) = self.rounds.take_request(now) {
             self.send(cx, leader, AuditMessage::Request { is_urgent });
-            if cx.machine.withheld.is_some() {
+            if !cx.group.is_visible() {
                 // No round can verify this state.
                 self.rounds.stop_requesting();
             }
@@ -270,7 +270,7 @@ impl Audit {
             cx.machine.is_at(round.slot) || planted::is(Bug::DigestAtWrongSlot) && cx.machine.get().is_some();
         let begins = is_at_slot
             && self.computation.is_none()
-            && (cx.machine.withheld.is_none() || self.inquiry.is_some() || cx.machine.is_on_standby());
+            && (cx.group.is_visible() || self.inquiry.is_some() || cx.machine.is_on_standby());
         if begins {
             self.computation = Some(CancelOnDrop::default());
         }
@@ -296,7 +296,7 @@ impl Audit {
             return None;
         }
         let Identity { node, storage, .. } = cx.group.identity;
-        let is_withheld = cx.machine.withheld.is_some();
+        let is_withheld = !cx.group.is_visible();
         if let Some((to, Inquiry { id, .. })) = inquiry {
             let digest = report.as_ref().ok().and_then(|report| Some(report.as_ref()?.0.digest));
             answer(cx, to, id, (round.slot, digest), listing);
@@ -350,14 +350,14 @@ impl Audit {
     ) -> Option<Outvoted> {
         let members = &cx.group.membership;
         for peer in self.rounds.on_report(cx.now, round, from, report, members) {
-            cx.group.metrics.alarms.increment();
-            log!(error, cx, slot = %round.slot, %peer, "alarm: this replica's state digest differs from a peer's");
+            log!(error, cx, slot = %round.slot, %peer, "this replica's state digest differs from a peer's");
         }
         cx.group.metrics.digest_mismatches.set(self.rounds.differing_peers() as u64);
         let Verdict { comparison, outvoted, has_same_release } =
             self.rounds.evaluate(cx.now, round, members)?;
         if self.compared <= round.slot {
             self.compared = round.slot;
+            cx.group.is_disputed = comparison.is_disputed;
             cx.io.notify(Notice::Compared(comparison));
         }
         let own = self.own?;
@@ -389,7 +389,7 @@ fn answer<I: Io>(
         id,
         slot,
         digest,
-        is_withheld: cx.machine.withheld.is_some(),
+        is_withheld: !cx.group.is_visible(),
         repairs: cx.group.metrics.state_repairs.get(),
         build: cx.group.settings.build,
         listing,

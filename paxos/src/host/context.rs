@@ -1,8 +1,15 @@
 //! The state that all parts of a host share.
 
-use std::{string::String, sync::Arc, time::Duration};
+use std::{
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{
+    condition::{Condition, Need},
+    health::{Cause, Health},
     io::{Answer, Io},
     machine::Machine,
     poison::Guard,
@@ -12,8 +19,8 @@ use super::{
 use crate::{
     core::{self, Input, Rejection, Replica, Token},
     metrics::GroupMetrics,
-    state_machine::Provenance,
-    types::{Ballot, GroupId, Identity, Membership, Time},
+    state_machine::{MachineError, Provenance},
+    types::{Ballot, GroupId, Identity, Membership, Quarantine, Time},
 };
 
 /// The time budget of one cycle for answering reads.
@@ -21,6 +28,8 @@ pub(super) const MAX_READ_TIME: Duration = Duration::from_millis(5);
 
 /// The time budget of one cycle for applying commands, so that a large backlog does not delay heartbeats.
 const MAX_APPLY_TIME: Duration = Duration::from_millis(5);
+
+pub(crate) const ON_STANDBY: &str = "this replica is on standby during an upgrade; use another node";
 
 /// The configuration of a host.
 pub(crate) struct Settings {
@@ -44,14 +53,24 @@ pub(crate) enum End {
     Stopped(String),
     /// The group cannot continue, but its replica can still report the outcome of open proposals.
     Halted(String),
+    /// Likewise, and a restart would end the same way.
+    Stuck(String),
+    /// Likewise, for this cause of a quarantine.
+    Quarantined(String),
     /// The replica violated an invariant and must not be called again.
     Broken(String),
 }
 
 impl End {
-    pub(crate) fn reason(&self) -> &str {
-        let (Self::Stopped(why) | Self::Halted(why) | Self::Broken(why)) = self;
-        why
+    pub(crate) fn reason(&self) -> String {
+        match self {
+            Self::Stopped(why) | Self::Halted(why) | Self::Stuck(why) | Self::Broken(why) => why.clone(),
+            Self::Quarantined(cause) => format!("{cause}; {}", Quarantine::ADVICE),
+        }
+    }
+
+    pub(super) fn of_failure(error: &MachineError) -> Self {
+        if error.is_outdated() { Self::Stuck(error.to_string()) } else { Self::Halted(error.to_string()) }
     }
 }
 
@@ -88,12 +107,49 @@ pub(super) struct GroupView {
     pub(super) identity: Identity,
     pub(super) settings: Settings,
     pub(super) metrics: Arc<GroupMetrics>,
+    pub(super) health: Arc<Health>,
     pub(super) guard: Arc<Guard>,
     pub(super) leader: Option<Ballot>,
     pub(super) membership: Membership,
+    /// See [`DigestComparison::is_disputed`](super::DigestComparison::is_disputed).
+    pub(super) is_disputed: bool,
 }
 
 impl GroupView {
+    /// Whether clients may see the state.
+    #[inline]
+    pub(super) fn is_visible(&self) -> bool {
+        self.health.condition().admits(Need::AnyState)
+    }
+
+    /// What a client is told if the replica's condition does not admit its request.
+    #[inline]
+    pub(super) fn refusal(&self, need: Need) -> Option<String> {
+        let condition = self.health.condition();
+        (!condition.admits(need)).then(|| self.explain(condition))
+    }
+
+    #[cold]
+    fn explain(&self, condition: Condition) -> String {
+        match condition {
+            Condition::Waiting => "this replica waits for its disk or a lock; use another node".into(),
+            Condition::Standby { .. } => ON_STANDBY.into(),
+            // The cause is for operators only, because it can name files.
+            Condition::Withheld => {
+                "this replica withholds its state until it is repaired; use another node".into()
+            }
+            Condition::Paused => self.health.reason(Cause::Paused).unwrap_or_default(),
+            _ => self.health.reason(Cause::Ended).unwrap_or_default(),
+        }
+    }
+
+    /// [`standby`](super::standby) refines the reason, and ends the condition.
+    pub(super) fn begin_standby(&self, machine: &Machine) {
+        if machine.is_on_standby() && !self.health.has(Cause::Standby) {
+            self.health.enter(Condition::Standby { awaits_upgrade: false }, "it has just started".into());
+        }
+    }
+
     pub(super) fn leads(&self) -> bool {
         self.leader.is_some_and(|ballot| ballot.node == self.identity.node)
     }
@@ -122,12 +178,14 @@ pub(super) struct Base<C> {
 }
 
 impl<C> Base<C> {
-    pub(super) fn outline(&self) -> Outline {
+    pub(super) fn outline(&self, are_snapshots_blocked: bool) -> Outline {
         Outline {
             leader: self.group.leader,
             is_quiesced: self.replica.is_quiesced(),
-            is_paused: self.machine.steps.is_paused,
+            condition: self.group.health.condition(),
+            differences: (self.group.metrics.digest_mismatches.get(), self.group.is_disputed),
             is_disk_stalled: self.replica.is_disk_stalled(),
+            are_snapshots_blocked,
             uncovered_voters: self.replica.uncovered_voters(),
             handover: self.replica.last_handover().map(|handover| handover.to),
         }
@@ -163,12 +221,18 @@ impl<I: Io> Context<'_, I> {
         self.is_busy = true;
     }
 
-    /// If this replica leads, it tries to make another one the leader.
+    /// If this replica leads although its condition forbids that, it tries to make another one the leader.
     pub(super) fn hand_over(&mut self) {
-        if self.group.leads() {
+        if self.group.leads() && !self.group.health.condition().may_lead() {
             let token = self.waiting.next_token();
             self.step(Input::TransferLeadership { token, to: None });
         }
+    }
+
+    /// Reads the machine's interpreter, and withholds an unconfirmed state before any reply or read can show it.
+    pub(super) fn refresh_interpreter(&mut self) {
+        self.machine.refresh_interpreter();
+        self.group.begin_standby(self.machine);
     }
 
     /// Completes a request, unless it is already complete.
@@ -182,10 +246,5 @@ impl<I: Io> Context<'_, I> {
     pub(super) fn reject(&mut self, token: Token, reason: Rejection) {
         let has_left = self.group.has_left() && self.waiting.query(token).is_some();
         self.answer(token, if has_left { Answer::Left } else { Answer::Rejected(reason) });
-    }
-
-    /// Why the machine is paused before a poison command, if it is.
-    pub(super) fn pause_reason(&self) -> Option<String> {
-        self.machine.steps.is_paused.then(|| self.group.guard.pause_reason()).flatten()
     }
 }

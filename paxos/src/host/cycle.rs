@@ -1,19 +1,20 @@
 //! The host's entry points, which pass each input and each output of the replica to the part that owns it.
 
-use std::{
-    boxed::Box, collections::BTreeSet, format, mem, string::String, sync::Arc, time::Duration, vec::Vec,
-};
+use std::{boxed::Box, collections::BTreeSet, mem, string::String, sync::Arc, time::Duration, vec::Vec};
 
 use bytes::Bytes;
 
 use super::{
+    alarms::{self, Incidents},
     any_machine::AnyMachine,
     applying::{Applying, withhold_replies},
     audit::{Audit, Outvoted},
+    condition::Need,
     context::{Base, Budget, Context, End, GroupView, Settings},
     event::{Event, Loaded, Request},
     evidence::EvidenceStore,
     foreign::Unconfirmed,
+    health::Cause,
     io::{Answer, Io, Notice},
     job::{ChunkRequest, Done},
     machine::Machine,
@@ -21,17 +22,16 @@ use super::{
     poison::Guard,
     query::{Query, Read},
     reads::Reads,
-    repair::{REFUSAL, Repair, RepairRecord},
+    repair::{Repair, RepairRecord},
     snapshots::Snapshots,
     standby::Standby,
-    status::{Gauges, GroupStatus, Outline, StandbyStatus},
+    status::{Gauges, GroupStatus, Outline},
     steps::Step,
     waiting::{Waiter, Waiting},
 };
 use crate::{
     cluster::identity::{Screen, Verdict},
-    core::{Alarm, Append, Input, Message, Output, PersistId, Replica, Start, Tombstone},
-    metrics::GroupMetrics,
+    core::{Append, Input, Message, Output, PersistId, Replica, Start, Tombstone},
     peers,
     planted::{self, Bug},
     recovery::{fence::Fence, poison::Skip, state::Opened},
@@ -57,7 +57,6 @@ pub(crate) struct Setup<'a> {
     pub(crate) guard: Arc<Guard>,
     pub(crate) evidence: EvidenceStore,
     pub(crate) repair: RepairRecord,
-    pub(crate) metrics: Arc<GroupMetrics>,
 }
 
 /// One group on one node; see the [contract](super#contract). `C` is the [`Caller`](super::Caller) of a
@@ -83,6 +82,7 @@ struct Parts {
     standby: Standby,
     evidence: EvidenceStore,
     unconfirmed: Unconfirmed,
+    incidents: Incidents,
     /// `None` if the group records no storage ids, and therefore no identity.
     screen: Option<Screen>,
 }
@@ -100,8 +100,9 @@ impl<C> Host<C> {
             guard,
             mut evidence,
             repair,
-            metrics,
         } = setup;
+        let health = Arc::clone(&guard.health);
+        let metrics = Arc::clone(&health.metrics);
         let id = start.group;
         let identity = start.identity;
         let chosen =
@@ -109,7 +110,6 @@ impl<C> Host<C> {
         if let Some(header) = &mut start.snapshot {
             guard.adopt(&Skip::take_from(header));
         }
-        metrics.quarantined.set(start.hard_state.quarantine.is_some().into());
         let config = settings.replica.clone();
         let proposed = GroupIdentity::new(start.seed, identity.storage, start.incarnation);
         let screen = config
@@ -149,14 +149,27 @@ impl<C> Host<C> {
             Machine::new(machine)
         };
         let repair = Repair::new(repair, now);
-        machine.withheld = repair.reason(now).map(|_| REFUSAL.into());
-        metrics.state_withheld.set(machine.withheld.is_some().into());
+        let membership = status.membership;
+        let group = GroupView {
+            id,
+            identity,
+            settings,
+            metrics,
+            health,
+            guard,
+            leader: None,
+            membership,
+            is_disputed: false,
+        };
+        repair.show(now, &group.health);
         if !identity.storage.is_witness() {
             machine.refresh_interpreter();
+            group.begin_standby(&machine);
         }
-        if machine.withheld.is_some() {
+        if !group.is_visible() {
             replica.withhold_state(true);
         }
+        let metrics = &group.metrics;
         metrics.snapshot_failures.add(opened.found.damaged.len() as u64);
         metrics.damaged_reads.add(u64::from(status.damaged > 0));
         let parts = Parts {
@@ -168,10 +181,9 @@ impl<C> Host<C> {
             standby: Standby::default(),
             evidence,
             unconfirmed,
+            incidents: Incidents::default(),
             screen,
         };
-        let group =
-            GroupView { id, identity, settings, metrics, guard, leader: None, membership: status.membership };
         let base = Base { group, replica, machine, waiting: Waiting::default() };
         Ok(Self {
             base,
@@ -206,16 +218,9 @@ impl<C> Host<C> {
         self.base.machine.applied()
     }
 
-    pub(crate) fn withheld(&self, now: Time) -> Option<String> {
-        self.parts.repair.reason(now)
-    }
-
-    /// What to show until the first [`Notice::Standby`].
-    pub(crate) fn standby(&self) -> StandbyStatus {
-        StandbyStatus {
-            why: self.base.machine.is_on_standby().then(|| "it has just started".into()),
-            ..StandbyStatus::default()
-        }
+    #[cfg(feature = "testing")]
+    pub(crate) fn withholds_state(&self) -> bool {
+        self.parts.repair.is_pending()
     }
 
     pub(crate) const fn replica(&self) -> &Replica {
@@ -309,7 +314,7 @@ impl<C> Host<C> {
                 log!(
                     error,
                     cx,
-                    "alarm: this replica has applied command {command} in slot {slot}, which the group has skipped"
+                    "this replica has applied command {command} in slot {slot}, which the group has skipped"
                 );
                 cx.replica.quarantine_diverged(slot);
             }
@@ -439,7 +444,11 @@ impl<C> Host<C> {
         parts.take_steps(cx, budget)?;
         parts.reads.answer(cx, budget);
         match cx.machine.health() {
-            Ok(()) if cx.group.guard.is_waiting() && cx.machine.get().is_some() => cx.group.guard.end_wait(),
+            // A machine that is lent out only counts as healthy.
+            Ok(()) if cx.machine.get().is_some() => {
+                cx.group.guard.end_wait();
+                parts.repair.on_healthy(cx);
+            }
             Ok(()) => {}
             Err(error) if error.may_pass() => parts.applying.wait(cx, &error),
             Err(error) => parts.repair.on_failure(cx, error)?,
@@ -462,12 +471,11 @@ impl<C> Host<C> {
         end: &End,
     ) -> Option<GroupStatus> {
         let cx = &mut self.base.context(now, io);
-        let why = end.reason();
+        let why = &*end.reason();
         if let End::Stopped(_) = end {
             log!(info, cx, "group stopped");
         } else {
             log!(error, cx, why, "group halted");
-            cx.group.metrics.halted.set(1);
         }
         let is_sane = !matches!(end, End::Broken(_)) && caught("cancelling", || cancel_all(cx, why)).is_ok();
         cx.group.metrics.has_leader.set(0);
@@ -486,9 +494,9 @@ impl<C> Host<C> {
         self.parts.unconfirmed.slot()
     }
 
-    /// The current status. It includes the machine's digest, which may be expensive.
-    pub(crate) fn status(&self, now: Time) -> GroupStatus {
-        GroupStatus { digest: self.base.machine.digest(), ..self.status_without_digest(now) }
+    /// Like [`refresh`](Self::refresh), with the machine's digest, which may be expensive.
+    pub(crate) fn status(&mut self, now: Time) -> GroupStatus {
+        GroupStatus { digest: self.base.machine.digest(), ..self.refresh(now) }
     }
 
     pub(crate) fn status_without_digest(&self, now: Time) -> GroupStatus {
@@ -496,43 +504,39 @@ impl<C> Host<C> {
         let mut replica = replica.status(now);
         replica.membership.take_identity();
         replica.fetch = replica.fetch.or_else(|| self.parts.snapshots.pending_fetch(machine.applied()));
-        // A rolling upgrade waits until this replica is in sync.
-        replica.lacks_snapshot = if machine.is_on_standby() {
-            !self.parts.standby.awaits_upgrade()
-        } else {
-            replica.lacks_snapshot
-        };
+        // `GroupStatus` has no other field that keeps a replica on standby from being in sync.
+        if group.health.has(Cause::Standby) {
+            replica.lacks_snapshot = !group.health.condition().may_be_ready();
+        }
         GroupStatus {
             replica,
             applied: machine.applied(),
             digest: None,
             restoring: machine.restoring().map(|(upto, _)| upto),
             snapshots_off: self.parts.snapshots.blocker(),
-            halted: machine.steps.is_paused.then(|| group.guard.pause_reason()).flatten(),
+            halted: group.health.reason(Cause::Paused),
         }
     }
 
-    /// Updates the gauges, and returns the status that they now show.
+    /// Updates the gauges and the alarms, and returns the status that they now show.
     pub(crate) fn refresh(&mut self, now: Time) -> GroupStatus {
         let status = self.status_without_digest(now);
         let group = &self.base.group;
-        let outline = self.base.outline();
-        self.log_changes(outline);
+        let outline = self.base.outline(self.parts.snapshots.is_blocked());
+        self.log_handover(outline);
+        alarms::follow_status(group, &self.base.replica, &status);
+        self.parts.incidents.update(now, group);
+        self.parts.repair.show_last(now, &group.health);
         *lock(&group.metrics.last_handover) = self.base.replica.last_handover().copied();
         self.gauges.set(now, outline, &status, &group.metrics, group.identity.node);
         status
     }
 
-    /// Logs the changes for which the replica has no output.
-    fn log_changes(&self, outline: Outline) {
+    /// The replica has no output for it.
+    fn log_handover(&self, outline: Outline) {
         let group = self.base.group.id;
         let node = self.base.group.identity.node;
         let shown = self.gauges.shown();
-        match (shown.is_some_and(|shown| shown.is_disk_stalled), outline.is_disk_stalled) {
-            (false, true) => tracing::warn!(%group, %node, "the disk is stalled: log writes do not complete"),
-            (true, false) => tracing::info!(%group, %node, "the disk completes log writes again"),
-            _ => {}
-        }
         if let Some(handover) = self.base.replica.last_handover()
             && shown.and_then(|shown| shown.handover) != outline.handover
         {
@@ -542,7 +546,7 @@ impl<C> Host<C> {
 
     /// Whether the gauges are due for a [`refresh`](Self::refresh).
     pub(crate) fn needs_refresh(&self, now: Time) -> bool {
-        self.gauges.are_outdated(now, self.base.outline())
+        self.gauges.are_outdated(now, self.base.outline(self.parts.snapshots.is_blocked()))
     }
 }
 
@@ -613,7 +617,7 @@ impl Parts {
             Done::Restored { upto, machine } => {
                 self.snapshots.restored(cx, upto, machine)?;
                 if !cx.group.is_witness() {
-                    cx.machine.refresh_interpreter();
+                    cx.refresh_interpreter();
                 }
                 self.repair.on_restored(cx);
             }
@@ -676,7 +680,7 @@ impl Parts {
             Output::Membership { membership, .. } => note_membership(cx, membership),
             Output::Peers(peers) => cx.io.notify(Notice::Peers(peers)),
             Output::Departed { node, address } => cx.io.notify(Notice::Departed { node, address }),
-            Output::Alarm(alarm) => raise(cx, alarm)?,
+            Output::Alarm(alarm) => self.incidents.raise(cx, alarm)?,
         }
         Ok(())
     }
@@ -716,7 +720,8 @@ impl Parts {
                     if let Some(run) = self.applying.admit(cx, run) {
                         self.applying.apply(cx, budget, run)?;
                     } else {
-                        let paused = SnapshotError::Stopped(cx.pause_reason().unwrap_or_default());
+                        let paused =
+                            SnapshotError::Stopped(cx.group.health.reason(Cause::Paused).unwrap_or_default());
                         self.snapshots.refuse_wanted(cx, &paused);
                     }
                 }
@@ -746,34 +751,31 @@ impl Parts {
     }
 }
 
-/// The answer to a request that a witness or a withheld state cannot serve, or that would wait for a paused machine or for the
-/// leader of a group that this node has left.
+/// The answer to a request that a witness cannot serve, that the replica's condition does not admit, or that would wait for
+/// the leader of a group that this node has left.
+#[inline]
 fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'static>> {
-    let needs_state = || match request {
-        Request::Propose { .. } => true,
-        Request::Read { query, .. } => !matches!(query, Query::Barrier),
-        _ => false,
+    let need = match request {
+        Request::Propose { .. } | Request::Read { read: Read::Linearizable | Read::Lease, .. } => {
+            Need::LatestState
+        }
+        Request::Read { read: Read::Bounded { .. }, .. } => Need::RecentState,
+        Request::Read { read: Read::Stale { .. }, .. } => Need::AnyState,
+        _ => return None,
     };
-    match request {
-        _ if cx.group.is_witness() && needs_state() => {
-            Some(Answer::Stopped("this node is a witness, which has no state; use another node".into()))
-        }
-        // The node's own tasks may still look at the state.
-        Request::Read { read: Read::Stale { .. }, query: Query::Inspect(_), .. } => None,
-        Request::Propose { .. } | Request::Read { .. } if cx.machine.withheld.is_some() => {
-            cx.machine.withheld.clone().map(Answer::Stopped)
-        }
-        Request::Propose { .. } | Request::Read { read: Read::Linearizable | Read::Lease, .. }
-            if cx.group.guard.is_waiting() =>
-        {
-            Some(Answer::Stopped("this replica waits for its disk or a lock; use another node".into()))
-        }
-        Request::Propose { .. } => cx.pause_reason().map(Answer::Stopped),
-        Request::Read { read: Read::Linearizable | Read::Lease | Read::Bounded { .. }, .. } => {
-            cx.pause_reason().map(Answer::Stopped).or_else(|| cx.group.has_left().then_some(Answer::Left))
-        }
-        _ => None,
+    let query = if let Request::Read { query, .. } = request { Some(query) } else { None };
+    if cx.group.is_witness() && !matches!(query, Some(Query::Barrier)) {
+        return Some(Answer::Stopped("this node is a witness, which has no state; use another node".into()));
     }
+    // The node's own tasks may still look at the state.
+    if need == Need::AnyState && matches!(query, Some(Query::Inspect(_))) {
+        return None;
+    }
+    let needs_leader = query.is_some() && need > Need::AnyState;
+    cx.group
+        .refusal(need)
+        .map(Answer::Stopped)
+        .or_else(|| (needs_leader && cx.group.has_left()).then_some(Answer::Left))
 }
 
 /// Sends a message to the peers that know all commands that the group has skipped.
@@ -826,31 +828,6 @@ fn note_membership<I: Io>(cx: &mut Context<'_, I>, mut membership: Membership) {
             cx.step(Input::Cancel { token });
         }
     }
-}
-
-/// Reports an alarm, and halts the group if it cannot continue.
-#[cold]
-fn raise<I: Io>(cx: &Context<'_, I>, alarm: Alarm) -> Result<(), End> {
-    cx.group.metrics.alarms.increment();
-    log!(error, cx, ?alarm, "alarm");
-    Err(End::Halted(match alarm {
-        Alarm::Missing { slot } => format!("the store did not return the chosen entry at slot {slot}"),
-        Alarm::LifeReused { slot } => format!(
-            "slot {slot} holds a command from a later start of this node: its store is new or was rolled back, \
-             and its clock is behind that start. Correct the clock and restart the node, or replace it with \
-             a node that has a new id"
-        ),
-        Alarm::FoundedTwice { peer } => format!(
-            "node {peer} belongs to a group that was bootstrapped again after most voters lost their disks. \
-             This node's data predates that and is left unchanged. To keep it, stop the other nodes; to \
-             join them instead, move this node's data directory away and start it again"
-        ),
-        Alarm::Quarantined(why) => {
-            cx.group.metrics.quarantined.set(1);
-            cx.replica.explain(why)
-        }
-        _ => return Ok(()),
-    }))
 }
 
 /// Asks the replica which open requests definitely were not executed. All its other outputs are discarded.

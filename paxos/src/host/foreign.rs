@@ -101,8 +101,7 @@ impl Unconfirmed {
 
     #[cold]
     fn reject<I: Io>(&self, cx: &Context<'_, I>) -> End {
-        cx.group.metrics.alarms.increment();
-        End::Halted(format!(
+        End::Stuck(format!(
             "the state machine started at slot {}, which the log of group {} had not reached: its database \
              was written from another log. {BOOTSTRAP_ADVICE}",
             self.slot, cx.group.id

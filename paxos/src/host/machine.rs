@@ -12,7 +12,7 @@
 //! | draining | is due for a restore, but jobs still read its state | run, except on a parallel reader | waits |
 //! | restoring | is in a job that replaces its state | wait | waits |
 
-use std::{boxed::Box, cell::OnceCell, mem, string::String};
+use std::{boxed::Box, cell::OnceCell, mem};
 
 use bytes::Bytes;
 
@@ -30,15 +30,11 @@ use crate::{
     types::{Slot, Time},
 };
 
-pub(crate) const ON_STANDBY: &str = "this replica is on standby during an upgrade; use another node";
-
 pub(super) struct Machine {
     lifecycle: Lifecycle,
     applied: Slot,
     reader: Reader,
     pub(super) steps: Steps,
-    /// Why no client may see the state, which awaits a [repair](super::repair) or is on [standby](super::standby).
-    pub(super) withheld: Option<String>,
     /// As of the last run or restore.
     interpreter: Option<Box<Interpreter>>,
 }
@@ -91,7 +87,6 @@ impl Machine {
             applied: Slot::ZERO,
             reader: Reader::Unknown,
             steps: Steps::default(),
-            withheld: None,
             interpreter: None,
         }
     }
@@ -108,12 +103,8 @@ impl Machine {
         self.interpreter().is_some_and(|own| own.unconfirmed_after().is_some())
     }
 
-    /// Withholds an unconfirmed state before any reply or read can show it.
     pub(super) fn refresh_interpreter(&mut self) {
         self.interpreter = self.get().and_then(|machine| machine.interpreter().map(Box::new));
-        if self.is_on_standby() {
-            self.withheld.get_or_insert_with(|| ON_STANDBY.into());
-        }
     }
 
     /// The slot that the machine will be at after the entries pushed so far.
@@ -403,7 +394,16 @@ mod tests {
             panic!("expected a pending run");
         };
         let metadata = GroupMetadata::new(None, crate::GroupId(0));
-        let guard = Arc::new(Guard::open(metadata, crate::NodeId(0), Slot::ZERO, Slot::ZERO, 0).unwrap());
+        let guard = Arc::new(
+            Guard::open(
+                metadata,
+                Arc::new(crate::host::Health::new(crate::NodeId(0), crate::GroupId(0))),
+                Slot::ZERO,
+                Slot::ZERO,
+                0,
+            )
+            .unwrap(),
+        );
         let Applied { machine: back, run, .. } = run.apply(machine.lend().unwrap(), &guard, Time::default());
         machine.reclaim(back?, run.upto);
         let answers = run.tokens.iter().copied().zip(run.replies.iter().cloned()).collect();

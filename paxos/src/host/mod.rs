@@ -20,6 +20,7 @@
 //!
 //! | state | owner |
 //! |---|---|
+//! | the replica's [`Condition`] and its alarms | [`health`] |
 //! | the state machine and its lifecycle | [`machine`] |
 //! | the ordered queue of runs, snapshots, restores and digests | [`steps`] |
 //! | open requests and their deadlines | [`waiting`] |
@@ -33,7 +34,7 @@
 //! | the part of the initial state that the log has not confirmed | [`foreign`] |
 //! | which senders belong to the group | [`Screen`](crate::cluster::identity::Screen) |
 //!
-//! The first three are shared through a [`Context`](context::Context). [`Host`] connects the others. Only
+//! The first four are shared through a [`Context`](context::Context). [`Host`] connects the others. Only
 //! [`standby`] calls two of them itself: [`audit`] to compare states, and [`repair`] to replace one.
 
 #![deny(clippy::disallowed_methods)]
@@ -45,9 +46,11 @@ macro_rules! log {
     };
 }
 
+mod alarms;
 mod any_machine;
 mod applying;
 mod audit;
+mod condition;
 mod context;
 mod cycle;
 mod digest;
@@ -55,6 +58,7 @@ mod event;
 mod evidence;
 mod foreign;
 mod freshness;
+mod health;
 mod io;
 mod job;
 mod machine;
@@ -77,13 +81,13 @@ mod waiting;
 
 pub(crate) use self::{
     any_machine::AnyMachine,
-    context::{Budget, End, Settings},
+    context::{Budget, End, ON_STANDBY, Settings},
     cycle::{Host, Setup},
     event::{Event, Loaded, Request},
     evidence::EvidenceStore,
+    health::{Cause, Health},
     io::{Answer, Caller, Io, Notice},
     job::{Done, Job, JobKind},
-    machine::ON_STANDBY,
     metadata::GroupMetadata,
     query::{Failure, Inspection, Query},
     repair::RepairRecord,
@@ -92,6 +96,7 @@ pub(crate) use self::{
     status::{RepairStatus, StandbyStatus},
 };
 pub use self::{
+    condition::Condition,
     query::Read,
     status::{DigestComparison, GroupStatus, InSync, Obstacle},
 };

@@ -15,6 +15,7 @@ use std::{collections::BTreeSet, iter, mem, slice, sync::Arc, vec, vec::Vec};
 use bytes::Bytes;
 
 use super::{
+    condition::Need,
     context::{Base, Budget, Context, MAX_READ_TIME},
     freshness::Freshness,
     io::{Answer, Caller, Io},
@@ -121,7 +122,7 @@ impl Reads {
         let is_inline = began < self.direct_until
             && slot <= base.machine.applied()
             && !base.machine.steps.is_paused
-            && base.machine.withheld.is_none()
+            && base.group.is_visible()
             && !self.offload.is_on(began)
             && base.machine.reader_for(queries).is_none()
             && !base.machine.declares_slow_query(queries);
@@ -369,11 +370,11 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
     };
     let holds = |ballot| is_still_held(cx.replica.lease(), ballot, now);
     let refusal = match &result {
-        Err(Failure::Error(error)) if error.is_local() => Some(&error.0),
-        _ => cx.machine.withheld.as_ref().filter(|_| !query.is_inspection()),
+        Err(Failure::Error(error)) if error.is_local() => Some(error.0.clone()),
+        _ => cx.group.refusal(Need::AnyState).filter(|_| !query.is_inspection()),
     };
     if let Some(why) = refusal {
-        cx.io.answer(caller, Answer::Stopped(why.clone()));
+        cx.io.answer(caller, Answer::Stopped(why));
     } else if lease.is_none_or(holds) || caller.is_abandoned() {
         let applied = cx.machine.applied();
         let by_lease = lease.is_some();

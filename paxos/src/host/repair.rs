@@ -22,14 +22,17 @@ use std::{
 use self::record::Finding;
 pub(crate) use self::record::RepairRecord;
 use super::{
+    alarms,
+    condition::Condition,
     context::{Context, End},
+    health::{Cause, Health},
     io::{Io, Notice},
     job::{Done, Job, JobKind},
-    machine::ON_STANDBY,
     status::RepairStatus,
     store::{self, Cancel, CancelOnDrop},
 };
 use crate::{
+    alarm::AlarmKind,
     planted::{self, Bug},
     snapshot::{SnapshotError, SnapshotHeader},
     state_machine::MachineError,
@@ -46,9 +49,6 @@ const PERIOD: Duration = Duration::from_hours(1);
 /// [`PERIOD`] for a fetch: a donor of release 0.2.4 does not report its condition while it writes its snapshot.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The cause is for operators only, because it can name files.
-pub(super) const REFUSAL: &str = "this replica withholds its state until it is repaired; use another node";
-
 pub(super) struct Repair {
     record: RepairRecord,
     case: Option<Case>,
@@ -59,6 +59,8 @@ pub(super) struct Repair {
     copying: Option<CancelOnDrop>,
     /// Applies unless a case withholds the state.
     restriction: Option<Restriction>,
+    /// The machine reports damage, and no peer can replace its state.
+    serves_damage: bool,
 }
 
 /// What a replica on [standby](super::standby) may do.
@@ -122,7 +124,15 @@ impl Repair {
     pub(super) fn new(mut record: RepairRecord, now: Time) -> Self {
         let restored = record.restored.take().filter(|_| !planted::is(Bug::RestartForgetsWrongState));
         let case = restored.map(|finding| Case::new(finding, Phase::Waiting { until: now }, now));
-        Self { record, case, completed: VecDeque::new(), last: None, copying: None, restriction: None }
+        Self {
+            record,
+            case,
+            completed: VecDeque::new(),
+            last: None,
+            copying: None,
+            restriction: None,
+            serves_damage: false,
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -144,13 +154,11 @@ impl Repair {
         cx.replica.withhold_state(
             self.is_pending() || (is_on_standby && self.restriction != Some(Restriction::MayLead)),
         );
-        cx.machine.withheld =
-            self.is_pending().then_some(REFUSAL).or(is_on_standby.then_some(ON_STANDBY)).map(Into::into);
         cx.is_busy = true;
     }
 
     /// Why the state is withheld, if it is.
-    pub(super) fn reason(&self, now: Time) -> Option<String> {
+    fn reason(&self, now: Time) -> Option<String> {
         let case = self.case.as_ref().filter(|case| case.phase != Phase::Tolerated)?;
         let outlook = match (case.phase, &self.last) {
             (_, Some((_, Err(why)))) if case.failures > 0 => format!("The repair will be retried: {why}"),
@@ -160,6 +168,38 @@ impl Repair {
             _ => "It is taking a peer's state".into(),
         };
         Some(format!("this replica withholds its state: {}. {outlook}", case.finding.why))
+    }
+
+    /// Makes the condition and the alarms follow the case.
+    pub(super) fn show(&self, now: Time, health: &Health) {
+        let tolerated = self.case.as_ref().filter(|case| case.phase == Phase::Tolerated);
+        let text = |case: &Case| {
+            format!("serves its own state, because no other voter has a healthy one: {}", case.finding.why)
+        };
+        health.alarms.set(AlarmKind::StateDamaged, tolerated.map(text));
+        self.show_last(now, health);
+        match self.reason(now) {
+            Some(why) => health.enter(Condition::Withheld, why),
+            None => health.leave(Cause::Withheld),
+        }
+    }
+
+    pub(super) fn show_last(&self, now: Time, health: &Health) {
+        let text = self.last.as_ref().and_then(|(at, outcome)| {
+            let age = Some(now.since(*at)).filter(|age| *age < alarms::SHOWN)?.as_secs();
+            Some(format!(
+                "was repaired with a peer's state {age} s ago; the cause was: {}",
+                outcome.as_ref().ok()?
+            ))
+        });
+        health.alarms.set(AlarmKind::Repaired, text);
+    }
+
+    #[inline]
+    pub(super) fn on_healthy<I: Io>(&mut self, cx: &Context<'_, I>) {
+        if mem::take(&mut self.serves_damage) {
+            self.show(cx.now, &cx.group.health);
+        }
     }
 
     /// `donors` agree on another state at `slot`.
@@ -173,7 +213,7 @@ impl Repair {
         if is_stable && !(cx.group.settings.replica.snapshots && self.record.is_durable()) {
             // Only the log can remember it.
             cx.replica.quarantine_diverged(slot);
-        } else if cx.machine.withheld.is_none() {
+        } else if cx.group.is_visible() {
             self.withhold(cx, format!("it differed from the majority's at slot {slot}"), donors);
         }
     }
@@ -190,13 +230,16 @@ impl Repair {
             |case| case.phase == Phase::Tolerated,
         );
         if !error.is_damage() {
-            return Err(End::Halted(error.to_string()));
+            return Err(End::of_failure(&error));
         }
         if is_last_copy && cx.machine.is_broken() {
             return Err(End::Halted(cx.group.guard.blame_command(error).to_string()));
         }
         if !is_last_copy && self.case.is_none() {
             self.withhold(cx, error.0, Vec::new());
+        } else if self.case.is_none() && !mem::replace(&mut self.serves_damage, true) {
+            let text = format!("serves a damaged state, because no other voter has a copy: {}", error.0);
+            cx.group.health.alarms.set(AlarmKind::StateDamaged, Some(text));
         }
         if let Some(case) = &mut self.case {
             case.is_damaged = true;
@@ -232,18 +275,15 @@ impl Repair {
         self.case =
             Some(Case::new(Finding { why, donors, is_set_aside: false }, Phase::Waiting { until }, cx.now));
         self.publish(cx);
-        cx.group.metrics.alarms.increment();
-        log!(error, cx, "alarm: {}", self.reason(cx.now).unwrap_or_default());
     }
 
     /// Makes the replica, the record and the node follow a change of the case. It ends any fetch.
     fn publish<I: Io>(&self, cx: &mut Context<'_, I>) {
-        let withheld = self.reason(cx.now);
+        self.show(cx.now, &cx.group.health);
         self.enforce(cx);
-        cx.group.metrics.state_withheld.set(withheld.is_some().into());
-        let case = self.case.as_ref().filter(|case| withheld.is_some() && !case.is_voluntary);
+        let case = self.case.as_ref().filter(|case| self.is_pending() && !case.is_voluntary);
         self.record.save(cx, case.map(|case| &case.finding));
-        cx.io.notify(Notice::Repair(RepairStatus { withheld, last: self.last.clone() }));
+        cx.io.notify(Notice::Repair(RepairStatus { last: self.last.clone() }));
     }
 
     pub(super) fn on_seek<I: Io>(&self, cx: &mut Context<'_, I>, from: NodeId, needs: Slot) {
@@ -342,14 +382,10 @@ impl Repair {
             // The next check of the machine's health decides again.
             Phase::Tolerated if has_donor || (cx.machine.get().is_some() && cx.machine.health().is_ok()) => {
                 self.case = None;
+                self.show(now, &cx.group.health);
             }
             Phase::Tolerated => {}
             _ if is_last_copy && !planted::is(Bug::LastCopyIsWithheld) => {
-                log!(
-                    error,
-                    cx,
-                    "alarm: no other voter has a healthy state, so this replica serves its own again"
-                );
                 case.phase = Phase::Tolerated;
                 case.finding.donors.clear();
                 self.last = Some((now, Err("no other voter has a healthy state".into())));

@@ -17,6 +17,7 @@ use std::{
 
 use super::{
     any_machine::AnyMachine,
+    condition::Need,
     context::{Context, End},
     io::{Answer, Io},
     job::{ChunkRequest, Done, Job, JobKind, Saved},
@@ -55,7 +56,7 @@ pub(super) struct Snapshots {
     /// Why snapshots are disabled.
     off: Option<String>,
     /// The last failure, if the snapshot was unusable or the failure is a repeated one.
-    alarm: Option<String>,
+    failure: Option<String>,
     /// The failed saves since the last successful one.
     failures: u32,
     /// The slot of the newest durable snapshot.
@@ -78,7 +79,7 @@ pub(super) struct Snapshots {
     /// The last one whose snapshot could not be stored.
     failed_fetch: Option<FetchStatus>,
     /// Why a restore was interrupted, and its next attempt.
-    restore_alarm: Option<String>,
+    restore_failure: Option<String>,
     next_restore: Option<(Time, Slot, Box<dyn AnyMachine>)>,
     /// Ends running saves and restores with the host.
     cancel: CancelOnDrop,
@@ -93,7 +94,11 @@ impl Snapshots {
 
     /// Why no snapshot is available for trimming the log.
     pub(super) fn blocker(&self) -> Option<String> {
-        self.restore_alarm.as_ref().or(self.off.as_ref()).or(self.alarm.as_ref()).cloned()
+        self.restore_failure.as_ref().or(self.off.as_ref()).or(self.failure.as_ref()).cloned()
+    }
+
+    pub(super) const fn is_blocked(&self) -> bool {
+        self.restore_failure.is_some() || self.off.is_some() || self.failure.is_some()
     }
 
     /// A fetch that awaits its next attempt. However small its lag is, the replica is not in sync meanwhile.
@@ -130,7 +135,7 @@ impl Snapshots {
         if let Some(why) = self.off.clone() {
             return Some(SnapshotError::Off(why));
         }
-        if let Some(why) = cx.pause_reason().or_else(|| cx.machine.withheld.clone()) {
+        if let Some(why) = cx.group.refusal(Need::RecentState) {
             return Some(SnapshotError::Stopped(why));
         }
         // The machine may persist its own state, at a slot that log replay has not reached yet.
@@ -258,7 +263,7 @@ impl Snapshots {
             cx.step(Input::SnapshotTaken { upto });
         }
         self.newest = self.newest.max(upto);
-        self.alarm = None;
+        self.failure = None;
         self.failures = 0;
         self.answer_wanted(cx);
     }
@@ -266,17 +271,10 @@ impl Snapshots {
     fn save_failed<I: Io>(&mut self, cx: &mut Context<'_, I>, upto: Slot, error: &SnapshotError) {
         self.note_failure(cx, upto, error, "a snapshot could not be saved");
         self.failures = self.failures.saturating_add(1);
-        if matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. }) {
-            // Trimming the log would lose the state. Keep trying, since a later state may be saved correctly.
-            cx.group.metrics.alarms.increment();
-            log!(
-                error, cx, %upto, %error,
-                "alarm: the state machine's snapshot is unusable, so the log cannot be trimmed"
-            );
-            self.alarm = Some(error.to_string());
-        } else if self.failures >= ALARM_FAILURES && self.alarm.replace(error.to_string()).is_none() {
-            cx.group.metrics.alarms.increment();
-            log!(error, cx, %upto, %error, "alarm: snapshots keep failing, so the log cannot be trimmed");
+        // After an unusable snapshot, trimming would lose the state. A later state may be saved correctly.
+        let is_unusable = matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. });
+        if is_unusable || self.failures >= ALARM_FAILURES {
+            self.failure = Some(error.to_string());
         }
         self.give_up(cx, upto, error);
     }
@@ -486,11 +484,7 @@ impl Snapshots {
         machine: Box<dyn AnyMachine>,
         why: &str,
     ) {
-        let alarm = format!("it cannot restore a peer's, and keeps trying: {why}");
-        if self.restore_alarm.replace(alarm).is_none() {
-            cx.group.metrics.alarms.increment();
-            log!(error, cx, %upto, "alarm: the restore of a snapshot has failed, and will be repeated: {why}");
-        }
+        self.restore_failure = Some(format!("it cannot restore a peer's, and keeps trying: {why}"));
         let elapsed = cx.machine.restoring().map_or(Duration::ZERO, |(_, began)| cx.now.since(began));
         let at = cx.now.plus(elapsed.clamp(MIN_RESTORE_PAUSE, MAX_RESTORE_PAUSE));
         self.next_restore = Some((at, upto, machine));
@@ -529,7 +523,7 @@ impl Snapshots {
             cx.group.metrics.snapshot_install_duration.record(took);
             log!(info, cx, %upto, millis = took.as_millis() as u64, "the state machine is restored");
         }
-        self.restore_alarm = None;
+        self.restore_failure = None;
         cx.io.restored(upto, &*machine);
         cx.machine.reclaim(machine, upto);
         cx.group.metrics.applied_index.set(upto.0);

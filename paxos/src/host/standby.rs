@@ -16,7 +16,9 @@ use std::{collections::BTreeMap, format, mem, string::String, time::Duration, ve
 use self::decision::{Decision, Situation};
 use super::{
     audit::{Audit, Match},
+    condition::Condition,
     context::Context,
+    health::Cause,
     io::{Io, Notice},
     repair::{Repair, Restriction},
     status::StandbyStatus,
@@ -56,10 +58,6 @@ pub(super) struct Standby {
 impl Standby {
     pub(super) const fn deadline(&self) -> Option<Time> {
         self.tick_at
-    }
-
-    pub(super) const fn awaits_upgrade(&self) -> bool {
-        self.status.awaits_upgrade
     }
 
     /// Whether a replica on standby expects to serve at any moment, or has no peer that does.
@@ -178,11 +176,13 @@ impl Standby {
             self.decision = decision;
             self.act(cx, own, audit, repair);
         }
-        if !is_unconfirmed && self.status.why.is_some() {
+        let was_on_standby = cx.group.health.has(Cause::Standby);
+        self.publish(cx, own);
+        if was_on_standby && !is_unconfirmed {
             log!(info, cx, "this replica serves again, with {}", own.name);
             audit.reverify(cx);
+            cx.is_busy = true;
         }
-        self.publish(cx, own);
     }
 
     fn decide<I: Io>(
@@ -272,8 +272,6 @@ impl Standby {
 
     fn publish<I: Io>(&mut self, cx: &mut Context<'_, I>, own: &Interpreter) {
         let status = StandbyStatus {
-            why: own.record.right_upto.map(|_| explain(own, self.decision.as_ref())),
-            awaits_upgrade: self.decision == Some(Decision::AwaitUpgrade),
             do_versions_differ: self.peers.values().any(|(_, peer)| peer.version != own.version),
             term: own.record.term,
             current: self
@@ -286,11 +284,16 @@ impl Standby {
                 .collect(),
         };
         if status != self.status {
-            if let Some(why) = status.why.as_ref().filter(|_| status.why != self.status.why) {
-                log!(info, cx, "this replica is on standby: {why}");
-            }
             self.status.clone_from(&status);
             cx.io.notify(Notice::Standby(status));
+        }
+        if cx.machine.is_on_standby() {
+            let awaits_upgrade = self.decision == Some(Decision::AwaitUpgrade);
+            cx.group
+                .health
+                .enter(Condition::Standby { awaits_upgrade }, explain(own, self.decision.as_ref()));
+        } else {
+            cx.group.health.leave(Cause::Standby);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::{string::String, time::Duration, vec::Vec};
 
 use serde::Serialize;
 
+use super::condition::Condition;
 use crate::{
     core::{FetchStatus, Standing, Status},
     metrics::GroupMetrics,
@@ -148,8 +149,6 @@ pub struct DigestComparison {
 /// What the node shows of a group's repairs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RepairStatus {
-    /// Why the state is withheld.
-    pub(crate) withheld: Option<String>,
     /// When the last attempt has ended, with the cause of the repair or of the failure.
     pub(crate) last: Option<(Time, Result<String, String>)>,
 }
@@ -157,10 +156,6 @@ pub(crate) struct RepairStatus {
 /// What the node shows of a group's [standby](super::standby).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StandbyStatus {
-    /// Set while this replica is on standby.
-    pub(crate) why: Option<String>,
-    /// It stays so until more nodes are upgraded.
-    pub(crate) awaits_upgrade: bool,
     pub(crate) do_versions_differ: bool,
     /// The slot at which the group has last changed its version.
     pub(crate) term: Slot,
@@ -174,8 +169,11 @@ pub(crate) struct StandbyStatus {
 pub(super) struct Outline {
     pub(super) leader: Option<Ballot>,
     pub(super) is_quiesced: bool,
-    pub(super) is_paused: bool,
+    pub(super) condition: Condition,
+    /// How many peers have another state, and whether this one is disputed.
+    pub(super) differences: (u64, bool),
     pub(super) is_disk_stalled: bool,
+    pub(super) are_snapshots_blocked: bool,
     pub(super) uncovered_voters: usize,
     /// The ballot that the last handover led to.
     pub(super) handover: Option<Ballot>,

@@ -91,7 +91,7 @@ pub struct GroupMetrics {
     pub disk_stalled: Gauge,
     /// On a witness, the voters with data that may need entries that it has trimmed.
     pub uncovered_voters: Gauge,
-    /// Alarms raised (see [`Alarm`](crate::core::Alarm)).
+    /// The [alarms](crate::alarm) that were raised for faults, as opposed to routine or external causes.
     pub alarms: Counter,
     /// 1 if the group has halted, else 0.
     pub halted: Gauge,

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{event::Event, group::Group};
 use crate::{
-    host,
+    host::{self, Cause, Condition},
     recovery::listing::{Listing, Places, Scope},
     support::unwind::lock,
     types::{MAX_MEMBERS, NodeId, Slot},
@@ -63,19 +63,19 @@ impl Group {
     /// Why this replica withholds its state: it differs from the majority's, or is damaged. The replica then refuses
     /// requests and does not lead, but votes, until a peer's state has replaced its own.
     pub fn withheld(&self) -> Option<String> {
-        self.0.repair.borrow().withheld.clone()
+        self.0.health.reason(Cause::Withheld)
     }
 
     /// Why this replica votes, but does not serve, during a change of its [interpreter](crate::interpreter).
     #[doc(hidden)]
     pub fn standby(&self) -> Option<String> {
-        lock(&self.0.standby).why.clone()
+        self.0.health.reason(Cause::Standby)
     }
 
     /// Whether it stays on standby until more nodes are upgraded.
     #[doc(hidden)]
     pub fn awaits_upgrade(&self) -> bool {
-        self.0.awaits_upgrade.load(std::sync::atomic::Ordering::Relaxed)
+        self.condition() == Condition::Standby { awaits_upgrade: true }
     }
 
     /// The slot at which the group has last changed the version of its interpreter.

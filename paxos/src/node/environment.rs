@@ -10,11 +10,12 @@ use std::{
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
 use super::{
-    alarms::Alarms, clock::Clock, config::Config, error::NodeError, exchange::Exchange, halt::Halt,
+    clock::Clock, config::Config, error::NodeError, exchange::Exchange, findings::Findings, halt::Halt,
     liveness::Liveness, shared::Routes, storage, throttle::Throttle,
 };
 use crate::{
     address_book::AddressBook,
+    alarm::Alarms,
     core,
     snapshot::SnapshotStore,
     support::unwind::lock,
@@ -45,7 +46,8 @@ pub(super) struct Environment {
     pub(super) liveness: Arc<Liveness>,
     pub(super) routes: Arc<Routes>,
     pub(super) exchange: Exchange,
-    pub(super) alarms: Alarms,
+    pub(super) alarms: Arc<Alarms>,
+    pub(super) findings: Findings,
     pub(super) halt: Halt,
 }
 

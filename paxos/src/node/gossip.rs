@@ -23,7 +23,7 @@ pub(super) async fn run(environment: Arc<Environment>) {
         let _ = timeout(INTERVAL, liveness.has_news.notified()).await;
         let mut gossip =
             Gossip { maintenance: liveness.maintenance.records(liveness.wall_clock()), ..Gossip::default() };
-        for group in environment.routes.all().iter().filter(|group| group.stopped.get().is_none()) {
+        for group in environment.routes.all().iter().filter(|group| group.health.condition().is_running()) {
             gossip.is_disk_stalled |= group.metrics.disk_stalled.get() > 0;
             group.update_awaiting(|awaiting| {
                 awaiting.asking.retain(|_, until| Instant::now() < *until);

@@ -30,10 +30,11 @@ use super::{
     worker::Registration,
 };
 use crate::{
+    alarm::Alarms,
     core::Handover,
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{
-        self, DigestComparison, GroupStatus, InSync, Inspection, Obstacle, Query, Read, Request,
+        self, Condition, DigestComparison, GroupStatus, InSync, Inspection, Obstacle, Query, Read, Request,
         poison::Poison,
     },
     metrics::GroupMetrics,
@@ -574,9 +575,21 @@ impl Group {
         self.0.leads()
     }
 
+    /// Whether this replica serves, and if not, why.
+    #[inline]
+    pub fn condition(&self) -> Condition {
+        self.0.health.condition()
+    }
+
+    /// The group's alarms on this node. Those that follow from its [status](Self::status) may lag by a second, or in a
+    /// quiesced group until the status is asked for.
+    pub fn alarms(&self) -> &Alarms {
+        &self.0.health.alarms
+    }
+
     /// Why the group stopped or halted, if it did.
     pub fn halted(&self) -> Option<String> {
-        self.0.stopped.get().cloned()
+        self.0.halted()
     }
 
     /// Waits until the group stops or halts, and returns the same reason as [`halted`](Self::halted): the
@@ -696,7 +709,7 @@ impl fmt::Debug for Group {
             .field("id", &self.0.id)
             .field("node", &self.0.node)
             .field("leader", &*self.0.leader.borrow())
-            .field("halted", &self.0.stopped.get())
+            .field("halted", &self.halted())
             .finish_non_exhaustive()
     }
 }

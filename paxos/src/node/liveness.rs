@@ -2,8 +2,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    format,
     ops::RangeInclusive,
-    string::String,
+    string::{String, ToString},
     sync::{Arc, Mutex},
     time::Duration,
     vec::Vec,
@@ -25,6 +26,7 @@ use super::{
     timekeeper::Timekeeper,
 };
 use crate::{
+    alarm::{AlarmKind, Alarms},
     cluster::{
         clock,
         identity::{Contacts, Sighting, Stranger},
@@ -101,6 +103,7 @@ pub(crate) struct Liveness {
     peers: Mutex<Peers>,
     contacts: Mutex<Contacts>,
     relays: Arc<SharedRelays>,
+    alarms: Arc<Alarms>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
     connected: Mutex<BTreeSet<NodeId>>,
     witnesses: Mutex<BTreeSet<NodeId>>,
@@ -124,6 +127,7 @@ impl Liveness {
         incarnation: Incarnation,
         routes: Arc<Routes>,
         relays: Arc<SharedRelays>,
+        alarms: Arc<Alarms>,
     ) -> Self {
         let interval = config.replica.heartbeat_interval;
         let silence = config.replica.election_timeout;
@@ -134,6 +138,7 @@ impl Liveness {
             peers: Mutex::new(Peers::new(incarnation, interval, silence, clock.now())),
             contacts: Mutex::new(Contacts::new(&config.replica, incarnation)),
             relays,
+            alarms,
             addresses: Mutex::default(),
             connected: Mutex::default(),
             witnesses: Mutex::default(),
@@ -162,10 +167,21 @@ impl Liveness {
     }
 
     pub(super) fn sighted(&self, group: &Shared, sighting: Sighting) {
-        if let Some(stranger) = lock(&self.contacts).sighted(group.id, sighting, self.clock.now()) {
-            group.metrics.alarms.increment();
-            tracing::error!(group = %group.id, node = %group.node, "alarm: {stranger}");
+        let is_new = lock(&self.contacts).sighted(group.id, sighting, self.clock.now()).is_some();
+        if is_new {
+            self.update_alarms();
         }
+    }
+
+    fn update_alarms(&self) {
+        let strangers = self.strangers().into_iter().map(|stranger| (stranger.node, stranger.to_string()));
+        self.alarms.set_for_peers(AlarmKind::Stranger, strangers);
+        let links = self.relays.routes().into_iter().map(|(peer, relay)| {
+            let address = lock(&self.addresses).get(&peer).cloned().unwrap_or_default();
+            let advice = format!("check the network between this node and {address}");
+            (peer, format!("its link to node {peer} is broken, so node {relay} relays for them: {advice}"))
+        });
+        self.alarms.set_for_peers(AlarmKind::LinkBroken, links);
     }
 
     pub(crate) fn last_metadata(&self) -> BTreeMap<NodeId, Bytes> {
@@ -230,7 +246,7 @@ impl Liveness {
         for change in changes {
             match change {
                 relay::Change::Relayed { peer, relay } => {
-                    tracing::warn!(%node, %peer, %relay, "the link to a peer is broken; using a relay");
+                    tracing::info!(%node, %peer, %relay, "the link to a peer is broken; using a relay");
                     self.routes.notify_all(|| Event::Host(host::Event::Connected(peer)));
                 }
                 relay::Change::Direct(peer) => {
@@ -419,5 +435,6 @@ pub(super) async fn monitor(
             // An unreachable peer misses the beat and notices the silence itself.
             let _ = transport.send(peer, &frame);
         }
+        liveness.update_alarms();
     }
 }

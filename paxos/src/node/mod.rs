@@ -28,7 +28,6 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 mod admission;
-mod alarms;
 mod awaiting;
 mod builder;
 mod changing;
@@ -46,6 +45,7 @@ mod error;
 mod event;
 mod exchange;
 mod executable;
+mod findings;
 mod gossip;
 mod group;
 mod halt;
@@ -95,7 +95,7 @@ pub use self::{
 };
 pub(crate) use self::{cluster_clock::Moment, liveness::Liveness};
 pub use crate::host::{
-    DigestComparison, GroupStatus, InSync, Obstacle, Read,
+    Condition, DigestComparison, GroupStatus, InSync, Obstacle, Read,
     poison::{Poison, PoisonState},
 };
 pub use crate::{cluster::identity::Stranger, recovery::fence::Fence};

@@ -1,9 +1,14 @@
 //! Renders a node's metrics in the Prometheus text format.
 
-use std::{fmt::Display, string::String, vec::Vec};
+use std::{
+    fmt::Display,
+    string::{String, ToString},
+    vec::Vec,
+};
 
 use super::running::Node;
 use crate::{
+    alarm::AlarmKind,
     metrics::{Exposition, Kind, expose},
     support::unwind::lock,
     types::NodeId,
@@ -20,7 +25,33 @@ impl Node {
         expose(&mut to, &self.metrics, &groups);
         self.expose_peers(&mut to);
         self.expose_clocks(&mut to);
+        self.expose_alarms(&mut to);
         to.into_text()
+    }
+
+    /// A group has samples only for the kinds that it has had, because a node may have thousands of groups.
+    fn expose_alarms(&self, to: &mut Exposition) {
+        let groups = self.groups();
+        let of_groups = groups.iter().map(|group| (group.id().to_string(), group.alarms().counts()));
+        let all: Vec<_> = of_groups.chain([(String::new(), self.alarms().counts())]).collect();
+        let samples =
+            || all.iter().flat_map(|(group, counts)| counts.iter().map(move |count| (group, count)));
+        to.family(
+            "paxos_alarm",
+            Kind::Gauge,
+            "Active alarms; the group is empty for those of the whole node",
+        );
+        for (group, (kind, active, _)) in samples() {
+            to.value(
+                &[("group", group), ("kind", &kind.name()), ("severity", &kind.severity().name())],
+                active,
+            );
+        }
+        to.family("paxos_alarms_raised_total", Kind::Counter, "Alarms raised, by kind");
+        for kind in AlarmKind::ALL {
+            let of_kind = samples().filter(|(_, (other, ..))| other == kind);
+            to.value(&[("kind", &kind.name())], of_kind.map(|(_, (.., raised))| raised).sum::<u64>());
+        }
     }
 
     fn expose_clocks(&self, to: &mut Exposition) {

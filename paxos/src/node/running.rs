@@ -31,6 +31,7 @@ use super::{
     worker::Workers,
 };
 use crate::{
+    alarm::Alarms,
     host::{
         self,
         poison::{Guard, Poison, PoisonState},
@@ -102,7 +103,12 @@ impl Node {
     /// Why this node could not restart from its own files, as far as the [scrub](super::Config::scrub_interval) knows.
     /// It still has the state in memory, so save a backup, and rebuild the node if the list stays non-empty.
     pub fn restart_obstacles(&self) -> Vec<String> {
-        self.environment.alarms.describe()
+        self.environment.findings.describe()
+    }
+
+    /// The alarms that concern the whole node. Each [group](Group::alarms) has its own.
+    pub fn alarms(&self) -> &Alarms {
+        &self.environment.alarms
     }
 
     /// Whether the log of a [stored group](Self::stored_groups) makes its initial membership irrelevant.

@@ -3,6 +3,7 @@
 
 use std::{
     boxed::Box,
+    format,
     io::{self, Read as _},
     string::ToString,
     sync::Arc,
@@ -18,6 +19,7 @@ use super::{
     environment::Environment, event::Event, group::Group, load::Range, shared::Shared, storage::Job,
 };
 use crate::{
+    alarm::AlarmKind,
     host::{
         self,
         scrub::{self, Scan},
@@ -55,39 +57,44 @@ pub(super) async fn watch_files(environment: Arc<Environment>) {
         let (reply, checked) = oneshot::channel();
         environment.storage.send(Job::CheckFiles(reply));
         let Ok(found) = checked.await else { return };
-        let before = std::mem::replace(&mut *lock(&environment.alarms.log), found.clone());
-        if let (None, Some(why)) = (before, found) {
-            tracing::error!(node = %environment.identity.node, why, "alarm: the log could not be opened again");
-            environment.routes.all().iter().for_each(|group| group.metrics.alarms.increment());
-        }
-        let lost = lock(&environment.alarms.snapshots).clone();
+        *lock(&environment.findings.log) = found;
+        let lost = lock(&environment.findings.snapshots).clone();
         for (id, (upto, _)) in lost {
             match environment.routes.get(id) {
                 Some(group) => replace_snapshot(&environment, &Group::without_driver(group), upto).await,
-                None => drop(lock(&environment.alarms.snapshots).remove(&id)),
+                None => drop(lock(&environment.findings.snapshots).remove(&id)),
             }
         }
+        report(&environment);
     }
 }
 
 async fn check_snapshot(environment: &Environment, group: &Group) {
     let id = group.id();
-    let node = group.node();
     let guard = group.0.guard.clone();
-    if let Some(Err(error)) = environment.blocking(move || guard.scrub()).await {
-        tracing::error!(group = %id, %node, %error, "alarm: the list of skipped commands cannot be written again");
-        group.metrics().alarms.increment();
-    }
+    let failure = environment.blocking(move || guard.scrub()).await.and_then(Result::err);
+    let text = failure.map(|error| format!("cannot write its list of skipped commands again: {error}"));
+    group.alarms().set(AlarmKind::FilesUnreadable, text);
     let upto = newest_snapshot(group).await;
     if upto > Slot::ZERO
         && let Some(Err(error)) = read_snapshot(environment, id, upto).await
         && newest_snapshot(group).await == upto
     {
-        tracing::error!(group = %id, %node, %upto, %error, "alarm: the newest snapshot is lost; saving another");
-        group.metrics().alarms.increment();
-        lock(&environment.alarms.snapshots).insert(id, (upto, error.to_string()));
+        tracing::warn!(group = %id, node = %group.node(), %upto, %error, "the newest snapshot is lost; saving another");
+        lock(&environment.findings.snapshots).insert(id, (upto, error.to_string()));
+        report(environment);
         replace_snapshot(environment, group, upto).await;
+        report(environment);
     }
+}
+
+fn report(environment: &Environment) {
+    let text = environment.findings.describe().first().map(|why| {
+        format!(
+            "it could not restart from its files: {why}. If this lasts, save a backup, then rebuild the node"
+        )
+    });
+    environment.alarms.set(AlarmKind::FilesUnreadable, text);
 }
 
 /// Zero if the group has none, or could not replace it anyway.
@@ -102,7 +109,7 @@ async fn replace_snapshot(environment: &Environment, group: &Group, lost: Slot) 
         || matches!(timeout(CHECK_INTERVAL, group.save_snapshot()).await, Ok(Ok(_)))
         || matches!(read_snapshot(environment, group.id(), lost).await, Some(Ok(())))
     {
-        lock(&environment.alarms.snapshots).remove(&group.id());
+        lock(&environment.findings.snapshots).remove(&group.id());
     }
 }
 

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     core::DurableState,
     error::{ProposeError, ReadError},
-    host::{DigestComparison, End, GroupStatus, poison::Guard},
+    host::{Cause, DigestComparison, End, GroupStatus, Health, poison::Guard},
     metrics::GroupMetrics,
     recovery::fence::Fence,
     support::{opaque::Opaque, unwind::lock},
@@ -52,6 +52,7 @@ pub(super) struct Shared {
     pub(super) durable: Durable,
     pub(super) exchange: Exchange,
     pub(super) guard: Arc<Guard>,
+    pub(super) health: Arc<Health>,
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
     pub(super) identity: Mutex<Option<GroupIdentity>>,
@@ -59,8 +60,6 @@ pub(super) struct Shared {
     pub(super) fence: Mutex<Fence>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
     pub(super) standby: Mutex<crate::host::StandbyStatus>,
-    /// A copy from `standby`, which every call reads.
-    pub(super) awaits_upgrade: AtomicBool,
     pub(super) repair: watch::Sender<crate::host::RepairStatus>,
     /// The answers to this node's inquiries. The first inquiry creates the channel.
     pub(super) listed: OnceLock<tokio::sync::broadcast::Sender<(NodeId, crate::wire::audit::Listed)>>,
@@ -73,13 +72,11 @@ pub(super) struct Shared {
     pub(super) needs_final_checkpoint: AtomicBool,
     pub(super) recovered_upto: Slot,
     pub(super) awaiting: Mutex<Awaiting>,
-    /// Why the group stopped.
-    pub(super) stopped: OnceLock<String>,
-    /// Set before `stopped`, if the state machine has failed.
+    /// Set before the condition shows the end, if the state machine has failed.
     pub(super) remains: OnceLock<Remains>,
     /// What the replica had promised and accepted when it ended.
     pub(super) extent: OnceLock<DurableState>,
-    /// Turns true after `stopped` and the final `last_status` are set.
+    /// Turns true after the condition and the final `last_status` are set.
     pub(super) has_ended: watch::Sender<bool>,
     /// A recent status, for when the group cannot be asked.
     pub(super) last_status: Mutex<GroupStatus>,
@@ -111,12 +108,18 @@ impl Shared {
         self.leader.borrow().is_some_and(|ballot| ballot.node == self.node)
     }
 
+    /// Why the group has ended, if it has.
+    #[inline]
+    pub(super) fn halted(&self) -> Option<String> {
+        if self.health.condition().is_running() { None } else { self.health.reason(Cause::Ended) }
+    }
+
     pub(super) fn stop_reason(&self) -> String {
-        self.stopped.get().cloned().unwrap_or_else(|| "the group has stopped".into())
+        self.halted().unwrap_or_else(|| "the group has stopped".into())
     }
 
     pub(super) fn last_status(&self) -> GroupStatus {
-        let halted = self.stopped.get().cloned().or_else(|| self.guard.pause_reason());
+        let halted = self.halted().or_else(|| self.health.reason(Cause::Paused));
         GroupStatus { halted, ..lock(&self.last_status).clone() }
     }
 

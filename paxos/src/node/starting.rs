@@ -24,7 +24,6 @@ use tokio::{
 
 use super::{
     admission::{Admission, Admissions, Weight},
-    alarms::Alarms,
     builder::NodeBuilder,
     changing::{Changing, UnfinishedGroups},
     clock::Clock,
@@ -35,6 +34,7 @@ use super::{
     error::NodeError,
     event::Event,
     exchange::Exchange,
+    findings::Findings,
     gossip,
     group::Group,
     halt::Halt,
@@ -56,12 +56,13 @@ use super::{
     worker::Workers,
 };
 use crate::{
+    alarm::Alarms,
     core::Start,
     host::{
-        AnyMachine, EvidenceStore, GroupMetadata, Host, Loaded, RepairRecord, RepairStatus, Settings, Setup,
+        AnyMachine, EvidenceStore, GroupMetadata, Health, Host, Loaded, RepairRecord, Settings, Setup,
         poison::Guard,
     },
-    metrics::{GroupMetrics, NodeMetrics},
+    metrics::NodeMetrics,
     recovery::{
         self,
         fence::Fence,
@@ -163,14 +164,18 @@ impl Node {
         }
         let clock = Clock { origin: Instant::now() };
         let routes = Arc::new(Routes::default());
+        let counted = Arc::clone(&routes);
+        let count_fault = move || counted.all().iter().for_each(|group| group.metrics.alarms.increment());
+        let alarms = Arc::new(Alarms::new(identity.node, None, count_fault));
         let relays = relaying.enable(identity, config.replica.election_timeout);
         let liveness = Arc::new(Liveness::new(
             &config,
             clock,
-            Timekeeper::new(identity.node, clock, wall_clock),
+            Timekeeper::new(identity.node, clock, wall_clock, Arc::clone(&alarms)),
             recovered.incarnation,
             routes.clone(),
             relays,
+            Arc::clone(&alarms),
         ));
         let (exchange, skip_messages) = Exchange::new(identity, Arc::downgrade(&transport));
         let router = Arc::new(Router {
@@ -221,7 +226,8 @@ impl Node {
             liveness,
             routes,
             exchange,
-            alarms: Alarms::default(),
+            alarms,
+            findings: Findings::default(),
             halt,
         });
         let mut background = vec![
@@ -443,7 +449,6 @@ impl Node {
             snapshot: found.newest.clone(),
         };
         let guard = Arc::new(guard);
-        let metrics = Arc::<GroupMetrics>::default();
         let setup = Setup {
             settings: Settings {
                 replica: self.environment.replica_config.clone(),
@@ -465,13 +470,12 @@ impl Node {
             guard: guard.clone(),
             evidence,
             repair,
-            metrics: metrics.clone(),
         };
         let host = Host::new(self.environment.clock.now(), setup)
             .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
         // Remove the recovered state only now, because a retry after an error or cancellation needs it.
         lock(&self.recovered).remove(&group);
-        Ok(self.begin(group, membership, host, Subscribers::new(found.newest.as_ref()), guard, metrics))
+        Ok(self.begin(group, membership, host, Subscribers::new(found.newest.as_ref()), guard))
     }
 
     async fn open_metadata(
@@ -484,7 +488,8 @@ impl Node {
         let node = self.environment.identity.node;
         let open = move || {
             let metadata = GroupMetadata::new(store.as_ref(), group);
-            let guard = Guard::open(metadata.clone(), node, reached, stored, boot_id());
+            let guard =
+                Guard::open(metadata.clone(), Arc::new(Health::new(node, group)), reached, stored, boot_id());
             guard.map(|guard| (guard, EvidenceStore::open(metadata.clone()), RepairRecord::open(metadata)))
         };
         Ok(self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??)
@@ -665,7 +670,6 @@ impl Node {
         host: Host<Caller>,
         subscribers: Subscribers,
         guard: Arc<Guard>,
-        metrics: Arc<GroupMetrics>,
     ) -> Group {
         let status = host.status_without_digest(self.environment.clock.now());
         let in_force = status.replica.membership.clone();
@@ -692,18 +696,15 @@ impl Node {
             inbox: InboxCapacity::new(config.max_inbox_bytes, config.max_inbox_wait),
             durable: Durable::new(),
             exchange: self.environment.exchange.clone(),
+            health: Arc::clone(&guard.health),
+            metrics: Arc::clone(&guard.health.metrics),
             guard,
             leader: watch::Sender::new(None),
             membership: watch::Sender::new(status.replica.membership.clone()),
             identity: Mutex::new(host.group_identity()),
             fence: Mutex::new(Fence::at(host.replica().chosen_membership())),
-            metrics,
-            repair: watch::Sender::new(RepairStatus {
-                withheld: host.withheld(self.environment.clock.now()),
-                last: None,
-            }),
-            standby: Mutex::new(host.standby()),
-            awaits_upgrade: AtomicBool::new(false),
+            repair: watch::Sender::default(),
+            standby: Mutex::default(),
             listed: OnceLock::new(),
             comparison: watch::Sender::new(None),
             is_suspended: AtomicBool::new(false),
@@ -711,7 +712,6 @@ impl Node {
             needs_final_checkpoint: AtomicBool::new(false),
             recovered_upto: status.replica.last,
             awaiting: Mutex::default(),
-            stopped: OnceLock::new(),
             remains: OnceLock::new(),
             extent: OnceLock::new(),
             has_ended: watch::Sender::new(false),

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     mem,
+    string::ToString,
     sync::{
         Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -15,6 +16,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{clock::Clock as Monotonic, shared::Routes};
 use crate::{
+    alarm::{AlarmKind, Alarms},
     cluster::clock::{Alarm, Clock, Micros, Reading, Sample, duration, micros},
     peers::Peers,
     support::unwind::lock,
@@ -24,8 +26,8 @@ use crate::{
 
 /// A node may have thousands of groups, so their voters are not collected for every sample.
 const VOTERS_LIFETIME: Duration = Duration::from_secs(1);
-/// A jump of all clocks reaches a node one clock at a time, so an alarm is logged only once it has lasted this long.
-const LOG_DELAY: Duration = Duration::from_secs(1);
+/// A jump of all clocks reaches a node one clock at a time, so an alarm is raised only once it has lasted this long.
+const ALARM_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 
@@ -38,14 +40,20 @@ pub(super) struct Timekeeper {
     voters: Mutex<(Instant, BTreeSet<Vec<NodeId>>)>,
     /// These replace the voters until the flag is set.
     pub(super) expected: OnceLock<(Vec<NodeId>, Arc<AtomicBool>)>,
-    /// The alarms that were logged last, and when they were last current.
-    logged: Mutex<(Instant, Vec<Alarm>)>,
+    alarms: Arc<Alarms>,
+    /// What was raised last, and when that was last current.
+    raised: Mutex<(Instant, Vec<Alarm>)>,
     /// Notifies after each step.
     pub(super) steps: watch::Sender<()>,
 }
 
 impl Timekeeper {
-    pub(super) fn new(node: NodeId, monotonic: Monotonic, wall_clock: WallClock) -> Self {
+    pub(super) fn new(
+        node: NodeId,
+        monotonic: Monotonic,
+        wall_clock: WallClock,
+        alarms: Arc<Alarms>,
+    ) -> Self {
         Self {
             node,
             monotonic,
@@ -53,7 +61,8 @@ impl Timekeeper {
             rule: RwLock::default(),
             voters: Mutex::new((Instant::now(), BTreeSet::new())),
             expected: OnceLock::new(),
-            logged: Mutex::new((Instant::now(), Vec::new())),
+            alarms,
+            raised: Mutex::new((Instant::now(), Vec::new())),
             steps: watch::Sender::default(),
         }
     }
@@ -96,29 +105,32 @@ impl Timekeeper {
             self.steps.send_replace(());
         }
         let by = duration(rule.skipped() - skipped);
-        let alarms = rule.skew().map(|_| rule.alarms());
+        let alarms = rule.alarms();
         drop(rule);
         if by >= Duration::from_millis(100) {
             tracing::warn!(node = %self.node, ?by, "cluster time has stepped forward, to the nodes' clocks or to a time in the log");
         }
-        if let Some(alarms) = alarms {
-            self.log(alarms);
-        }
+        self.raise(alarms);
     }
 
-    fn log(&self, alarms: Vec<Alarm>) {
-        let (current_at, logged) = &mut *lock(&self.logged);
-        if alarms.iter().map(mem::discriminant).ne(logged.iter().map(mem::discriminant)) {
-            if current_at.elapsed() < LOG_DELAY {
-                return;
-            }
-            alarms.iter().for_each(|alarm| tracing::error!(node = %self.node, "alarm: {alarm}"));
-            if alarms.is_empty() {
-                tracing::info!(node = %self.node, "this machine's clock and cluster time agree again");
-            }
-            *logged = alarms;
+    fn raise(&self, alarms: Vec<Alarm>) {
+        let (current_at, raised) = &mut *lock(&self.raised);
+        let is_change = alarms.iter().map(mem::discriminant).ne(raised.iter().map(mem::discriminant));
+        if is_change && current_at.elapsed() < ALARM_DELAY {
+            return;
         }
         *current_at = Instant::now();
+        if alarms != *raised {
+            let text = |is_local| {
+                alarms
+                    .iter()
+                    .find(|it| matches!(it, Alarm::WrongClock(_)) == is_local)
+                    .map(ToString::to_string)
+            };
+            self.alarms.set(AlarmKind::ClockWrong, text(true));
+            self.alarms.set(AlarmKind::ClusterTimeOff, text(false));
+            *raised = alarms;
+        }
     }
 
     fn rule_mut(&self) -> RwLockWriteGuard<'_, Clock> {

@@ -184,10 +184,7 @@ impl Drop for Watchdog {
 fn check_machines(environment: &Environment, interval: Duration) {
     for group in environment.routes.all() {
         if group.guard.check_stall(interval) {
-            group.metrics.alarms.increment();
-            if group.guard.is_waiting() {
-                group.notify(super::event::Event::Host(crate::host::Event::MachineWaits));
-            }
+            group.notify(super::event::Event::Host(crate::host::Event::MachineWaits));
         }
     }
 }

@@ -22,11 +22,11 @@ use super::{
     outages,
 };
 use crate::{
+    alarm::AlarmKind,
     core::Append,
     error::{ProposeError, ReadError},
     planted::{self, Bug},
     sessions::{Command, SessionId},
-    support::unwind::lock,
     typed::IF_DUE,
     types::Slot,
 };
@@ -48,7 +48,6 @@ const MAX_REPEATS: u32 = 10_000;
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Shorter failures are expected, as while a migration creates the timer's table.
 const ALARM_DELAY: Duration = Duration::from_secs(10);
-const ALARM_INTERVAL: Duration = Duration::from_mins(1);
 /// The previous leader may have handed over in order to be upgraded.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 /// Lets the operator remove the cause, since the same command is still due.
@@ -370,16 +369,13 @@ impl Term {
     }
 
     fn alarm(&mut self, why: &str) {
-        let alarm = format!("the service's timer fails: {why}");
-        self.alarm_at = Some(Instant::now() + ALARM_INTERVAL);
-        self.gate.group.metrics().alarms.increment();
-        tracing::error!(group = %self.gate.group.id(), "alarm: {alarm}");
-        *lock(&self.gate.published.timer_alarm) = Some(alarm);
+        self.alarm_at.get_or_insert_with(Instant::now);
+        self.gate.group.alarms().set(AlarmKind::TimerFails, Some(format!("has a timer that fails: {why}")));
     }
 
     fn end_alarm(&mut self) {
         if self.alarm_at.take().is_some() {
-            *lock(&self.gate.published.timer_alarm) = None;
+            self.gate.group.alarms().set(AlarmKind::TimerFails, None);
         }
     }
 }

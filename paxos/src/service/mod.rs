@@ -63,7 +63,7 @@
 //! | handle a failed disk or state machine | The group halts on that node. Await `Group::wait_halted` and exit with an error. |
 //!
 //! Snapshots are taken automatically, and the log entries that they cover are trimmed.
-//! `node::GroupStatus::snapshots_off` and `paxos_alarms_total` report when the log cannot be trimmed.
+//! `node::GroupStatus::snapshots_off` and an [alarm](crate::alarm) report when the log cannot be trimmed.
 //!
 //! # Parts
 //!

@@ -1,11 +1,8 @@
 //! What a [`Machine`](super::Machine), its queries and the tasks of its replica publish for each other.
 
-use std::{
-    string::String,
-    sync::{
-        Mutex, OnceLock,
-        atomic::{AtomicBool, AtomicU64},
-    },
+use std::sync::{
+    Mutex, OnceLock,
+    atomic::{AtomicBool, AtomicU64},
 };
 
 use tokio::sync::Notify;
@@ -31,8 +28,6 @@ pub(super) struct Published {
     pub(super) has_skipped_timer: AtomicBool,
     /// The group is known to have reached this uptime; see `outages`.
     pub(super) known_uptime_ms: AtomicU64,
-    /// Why the timer does not run.
-    pub(super) timer_alarm: Mutex<Option<String>>,
     /// The members' versions, when they had last been unchanged for a while.
     pub(super) settled_versions: Mutex<Option<Versions>>,
 }

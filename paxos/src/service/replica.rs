@@ -27,15 +27,13 @@ use super::{
     versions,
 };
 use crate::{
+    alarm::AlarmKind,
     error::{ProposeError, ReadError},
     node::{Group, Node, NodeError, Read},
     planted::{self, Bug},
     sessions::{Batcher, ClientOptions, Link, Proposer},
     state_machine::StateMachine,
-    support::{
-        opaque::Opaque,
-        unwind::{caught, lock},
-    },
+    support::{opaque::Opaque, unwind::caught},
     typed::{Service, decode_command, decode_query, topics::Topic},
     types::{GroupId, Membership, NodeId, Slot},
 };
@@ -175,7 +173,7 @@ impl<S: Service> Replica<S> {
 
     /// Why the service's [timer](crate::typed::TypedStateMachine::timer) has not run for a while. A follower does not know.
     pub fn timer_alarm(&self) -> Option<String> {
-        lock(&self.gate.published.timer_alarm).clone()
+        self.group.alarms().text(AlarmKind::TimerFails)
     }
 
     /// The group, for administration and for [tasks on the leader](Group::while_leader).

@@ -376,14 +376,14 @@ impl Replica {
         is_due.then(|| Evidence { addressee: Some(identity.storage), ..observer.evidence.clone() })
     }
 
-    /// Explains a quarantine to an operator.
+    /// Explains the cause of a quarantine to an operator.
     pub(crate) fn explain(&self, why: Quarantine) -> alloc::string::String {
         use alloc::format;
         let fork = self.base.observer.evidence.fork;
         let Some(Fork { slot, rolled_back }) =
             fork.filter(|fork| why == Quarantine::Diverged { slot: fork.slot })
         else {
-            return format!("{why}");
+            return why.cause();
         };
         let cause = rolled_back.map_or_else(
             || "probably because a voter's disk was rolled back".into(),
@@ -391,8 +391,7 @@ impl Replica {
         );
         format!(
             "this replica is quarantined to preserve its data: other replicas have chosen different entries \
-             from slot {slot} on, {cause}. It may hold the only copy of acknowledged writes; {}",
-            Quarantine::ADVICE
+             from slot {slot} on, {cause}. It may hold the only copy of acknowledged writes"
         )
     }
 }

@@ -33,7 +33,13 @@ use super::{
     report::{Poison, PoisonState},
 };
 use crate::{
-    host::{metadata::GroupMetadata, store},
+    alarm::AlarmKind,
+    host::{
+        condition::Condition,
+        health::{self, Health},
+        metadata::GroupMetadata,
+        store,
+    },
     planted::{self, Bug},
     recovery::poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
     snapshot::{Metadata, SnapshotError},
@@ -59,12 +65,13 @@ pub(crate) enum Admission {
     Apply { skipped: Vec<ApplyCommand> },
     /// Submit the part up to this slot as a run of its own.
     Split(Slot),
-    /// Wait for a decision, or at most this long.
-    Pause(Option<Duration>),
+    /// Wait for a decision, or at most for `limit`.
+    Pause { limit: Option<Duration>, why: String },
 }
 
 pub(crate) struct Guard {
     pub(crate) gate: Gate,
+    pub(crate) health: Arc<Health>,
     group: GroupId,
     node: NodeId,
     metadata: Arc<GroupMetadata>,
@@ -78,8 +85,6 @@ pub(crate) struct Guard {
     records_commands: AtomicBool,
     /// Whether the stored progress may claim to be exact, so that the next run must be recorded.
     is_stored_exact: AtomicBool,
-    /// Whether the machine waits for something local.
-    is_waiting: AtomicBool,
     poison: watch::Sender<Option<Poison>>,
 }
 
@@ -118,12 +123,13 @@ impl Guard {
     /// in the log. `boot` changes when the operating system restarts.
     pub(crate) fn open(
         metadata: Arc<GroupMetadata>,
-        node: NodeId,
+        health: Arc<Health>,
         reached: Slot,
         stored: Slot,
         boot: u32,
     ) -> Result<Self, SnapshotError> {
         let group = metadata.group;
+        let node = health.node;
         let store = metadata.lock().store();
         let (mut progress, skips) =
             store.as_deref().map(|store| poison::load(store, group)).transpose()?.unwrap_or_default();
@@ -142,12 +148,12 @@ impl Guard {
         }
         Ok(Self {
             gate: Gate::new(!skips.decided.is_empty()),
+            health,
             group,
             node,
             metadata,
             boot,
             is_stored_exact: AtomicBool::new(is_exact),
-            is_waiting: AtomicBool::new(false),
             recorded_upto: if is_restart {
                 Slot(stored.0.saturating_add(RECORDED_SLOTS))
             } else {
@@ -189,10 +195,15 @@ impl Guard {
         self.poison.subscribe()
     }
 
-    /// Why the machine is paused, if it is.
-    pub(crate) fn pause_reason(&self) -> Option<String> {
-        let poison = self.poison.borrow();
-        poison.as_ref().filter(|poison| poison.state == PoisonState::Paused).map(|it| it.description.clone())
+    /// Publishes what the machine is stuck at, with its alarm. A wait has the alarm of its condition.
+    fn report(&self, poison: Option<Poison>) {
+        let in_state = |states: &[PoisonState]| poison.as_ref().filter(|it| states.contains(&it.state));
+        let stalled = in_state(&[PoisonState::Stalled]).map(|it| format!("is stalled: {}", it.description));
+        let failed = in_state(&[PoisonState::Paused, PoisonState::Failed])
+            .map(|it| format!("cannot apply slot {}", it.slot));
+        self.health.alarms.set(AlarmKind::ApplyStalled, stalled);
+        self.health.alarms.set(AlarmKind::PoisonCommand, failed);
+        self.poison.send_if_modified(|before| mem::replace(before, poison).is_some() || before.is_some());
     }
 
     /// Decides on the run of `commands` from slot `first` to `last`. After [`Admission::Apply`], the caller
@@ -210,7 +221,7 @@ impl Guard {
                 return pause;
             }
             skipped.extend(commands.iter().filter(|command| state.skips.is_skipped(command)).cloned());
-            self.poison.send_if_modified(|poison| poison.take().is_some());
+            self.report(None);
         }
         self.records_commands.store(special.is_some(), Relaxed);
         // A machine may have turned the error of a tracked command into a reply.
@@ -246,32 +257,30 @@ impl Guard {
                 format!("paused before {place}: {cause} there {failures} times; skip it, or {retry}"),
             )
         };
-        self.poison.send_replace(Some(Poison { state: PoisonState::Paused, slot, suspects, description }));
-        Some(Admission::Pause(limit))
+        let why = description.clone();
+        self.report(Some(Poison { state: PoisonState::Paused, slot, suspects, description }));
+        Some(Admission::Pause { limit, why })
     }
 
+    #[inline]
     pub(crate) fn is_waiting(&self) -> bool {
-        self.is_waiting.load(Relaxed)
+        self.health.has(health::Cause::Waiting)
     }
 
     pub(crate) fn begin_wait(&self, slot: Slot, MachineError(why): &MachineError) {
         let description = format!("the state machine waits, and continues once this is resolved: {why}");
-        if !self.is_waiting.swap(true, Relaxed) {
-            tracing::error!(group = %self.group, node = %self.node, "alarm: {description}");
-        }
-        self.poison.send_replace(Some(Poison {
-            state: PoisonState::Waiting,
-            slot,
-            suspects: Vec::new(),
-            description,
-        }));
+        self.health.enter(Condition::Waiting, description.clone());
+        self.report(Some(Poison { state: PoisonState::Waiting, slot, suspects: Vec::new(), description }));
     }
 
+    /// Does nothing unless the machine waits.
+    #[inline]
     pub(crate) fn end_wait(&self) {
-        tracing::info!(group = %self.group, node = %self.node, "the state machine waits no longer");
-        self.is_waiting.store(false, Relaxed);
-        self.poison
-            .send_if_modified(|poison| poison.take_if(|it| it.state == PoisonState::Waiting).is_some());
+        if self.is_waiting() {
+            self.poison
+                .send_if_modified(|poison| poison.take_if(|it| it.state == PoisonState::Waiting).is_some());
+            self.health.leave(health::Cause::Waiting);
+        }
     }
 
     /// Lets the machine try a repeated failure again.
@@ -293,9 +302,7 @@ impl Guard {
             self.record(Cause::Crash);
         }
         let result = scope::with_tracker(self.clone(), apply);
-        if self.is_waiting() {
-            self.end_wait();
-        }
+        self.end_wait();
         if let Err((cause, error)) = result {
             return Err(self.fail(commands, cause, error));
         }
@@ -306,7 +313,7 @@ impl Guard {
         drop(state);
         if took >= STALL {
             tracing::warn!(group = %self.group, node = %self.node, "the stalled apply of {run} has returned");
-            self.poison.send_replace(None);
+            self.report(None);
         }
         if is_outdated {
             self.save_progress();
@@ -348,7 +355,7 @@ impl Guard {
         let suspects = commands.iter().filter(|it| place.covers(it.slot, it.id)).cloned().collect();
         let slot = place.first;
         let description = error.to_string();
-        self.poison.send_replace(Some(Poison { state: PoisonState::Failed, slot, suspects, description }));
+        self.report(Some(Poison { state: PoisonState::Failed, slot, suspects, description }));
         error
     }
 
@@ -368,7 +375,7 @@ impl Guard {
         Some(attempt)
     }
 
-    /// Called by the watchdog after each `interval`. Returns whether a run has just been found stalled or waiting.
+    /// Called by the watchdog after each `interval`. Reports a stall, and returns whether a run has just begun to wait.
     pub(crate) fn check_stall(&self, interval: Duration) -> bool {
         let mut state = lock(&self.state);
         let Some((_, took)) = &mut state.running else { return false };
@@ -387,15 +394,14 @@ impl Guard {
              the node until it pauses before the command, and skip it",
             STALL.as_secs()
         );
-        tracing::error!(group = %self.group, node = %self.node, "alarm: {description}");
         let poison =
             Poison { state: PoisonState::Stalled, slot: place.first, suspects: Vec::new(), description };
         // The lock keeps the run from ending between the check and the report.
         let state = lock(&self.state);
         if state.running.is_some_and(|(_, took)| took >= STALL) {
-            self.poison.send_replace(Some(poison));
+            self.report(Some(poison));
         }
-        true
+        false
     }
 
     /// Notes that the machine is being restored from the snapshot at `upto`.
@@ -512,7 +518,7 @@ impl Guard {
 
     /// Blocks. Without this record the node only fails to notice a crash, so an error is not fatal.
     pub(crate) fn save_progress(&self) {
-        let is_paused = self.pause_reason().is_some();
+        let is_paused = self.poison.borrow().as_ref().is_some_and(|it| it.state == PoisonState::Paused);
         self.write_progress(|reached| is_paused || reached < self.recorded_upto);
     }
 

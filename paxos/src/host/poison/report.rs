@@ -30,6 +30,7 @@ pub enum PoisonState {
     Failed,
     /// The machine waits before the command, and continues once the command is skipped.
     Paused,
-    /// `apply` waits for something local, such as free space, and continues by itself. No command is suspected.
+    /// `apply` waits for something local, such as free space, and continues by itself. No command is suspected: this
+    /// only mirrors [`Condition::Waiting`](crate::node::Condition::Waiting).
     Waiting,
 }

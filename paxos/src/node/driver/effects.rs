@@ -234,10 +234,7 @@ impl Io for Effects<'_> {
             }
             Notice::Tombstone(tombstone) => drop(tombstones::write(environment, shared.id, &tombstone)),
             Notice::Listed(node, listed) => _ = shared.listed.get().map(|to| to.send((node, listed)).ok()),
-            Notice::Standby(status) => {
-                shared.awaits_upgrade.store(status.awaits_upgrade, std::sync::atomic::Ordering::Relaxed);
-                *lock(&shared.standby) = status;
-            }
+            Notice::Standby(status) => *lock(&shared.standby) = status,
             Notice::Repair(status) => _ = shared.repair.send_replace(status),
             Notice::Compared(comparison) => _ = shared.comparison.send_replace(Some(comparison)),
         }

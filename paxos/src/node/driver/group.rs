@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     core::PersistId,
-    host::{self, Budget, End, Host, Read, Request, poison::PoisonState},
+    host::{self, Budget, End, GroupStatus, Host, Read, Request, poison::PoisonState},
     node::{
         admission::Weight,
         environment::Environment,
@@ -62,8 +62,8 @@ impl Driver {
             }
             Event::Host(event) => self.host.handle(now, io, event)?,
             Event::Request(request) => self.host.request(now, io, request.0, request.1),
-            Event::Status(reply) => reply.answer(self.host.status(now)),
-            Event::StatusWithoutDigest(reply) => reply.answer(self.host.status_without_digest(now)),
+            Event::Status(reply) => reply.answer(cached(io.shared(), self.host.status(now))),
+            Event::StatusWithoutDigest(reply) => reply.answer(cached(io.shared(), self.host.refresh(now))),
             Event::HoldCommands(until, reply) => reply.answer(self.host.hold_commands(now, until)),
             Event::Append(append, reply) => reply.answer(self.host.append(now, *append)),
             Event::Subscriber(request) => self.executor.subscribers.add(request.0, request.1),
@@ -153,12 +153,12 @@ impl Driver {
         let Self { mut host, mut executor, ended, .. } = self;
         let shared = executor.shared.clone();
         let failure = shared.guard.poison().borrow().clone().filter(|it| it.state == PoisonState::Failed);
-        if let (Some(failure), End::Halted(_)) = (failure, end) {
+        if let (Some(failure), End::Halted(_) | End::Stuck(_)) = (failure, end) {
             // Another replica may have applied and answered the earlier slots of the run that has failed.
             let last = host.applied().max(failure.slot.previous());
             let _ = shared.remains.set(executor.remains(host.replica(), last));
         }
-        let _ = shared.stopped.set(end.reason().into());
+        shared.health.end(end);
         shared.inbox.close();
         shared.leader.send_replace(None);
         if let Some(status) = host.stop(shared.clock.now(), &mut executor.during(iteration), end) {
@@ -173,4 +173,10 @@ impl Driver {
             drop(ended);
         }
     }
+}
+
+/// A refresh postpones the next one, so the cached status must not miss it.
+fn cached(shared: &Shared, status: GroupStatus) -> GroupStatus {
+    *lock(&shared.last_status) = GroupStatus { digest: None, ..status.clone() };
+    status
 }

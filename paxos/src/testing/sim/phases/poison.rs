@@ -160,7 +160,9 @@ pub(crate) fn restart_until_paused(
     group: usize,
     slot: Slot,
 ) -> Result<bool, Violation> {
-    let is_paused = |node: &Node| node.instance(group).is_some_and(|it| it.guard.pause_reason().is_some());
+    let is_paused = |node: &Node| {
+        node.instance(group).is_some_and(|it| it.guard.health.condition() == crate::host::Condition::Paused)
+    };
     for _ in 0..TIMEOUT_STEPS {
         let cluster = &mut sim.cluster;
         let is_settled = |index: usize| {

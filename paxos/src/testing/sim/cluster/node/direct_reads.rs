@@ -33,7 +33,7 @@ impl DirectReads {
         let id = cx.hardware.id;
         if cx.world.is_altered(id) {
             // At this reading of the clock, the last read is always recent enough.
-            let is_leaked = host.withheld(cx.now()).is_some()
+            let is_leaked = host.withholds_state()
                 && host.try_read(Read::Stale { at_least: Slot::ZERO }, query, Time::default).is_some();
             ensure!(!is_leaked, "host", "{id} answers directly from a state that it withholds");
             return Ok(());

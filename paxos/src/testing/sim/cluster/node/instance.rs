@@ -104,7 +104,7 @@ impl Instance {
     }
 
     pub(crate) fn withholds_state(&self) -> bool {
-        self.host.withheld(Time::default()).is_some()
+        self.host.withholds_state()
     }
 
     pub(crate) const fn replica(&self) -> &Replica {
@@ -348,7 +348,7 @@ impl Instance {
 
     /// Ends the group while its node keeps running.
     pub(super) fn stop(self, cx: &mut Context<'_, '_>, end: &End) -> Check {
-        cx.trace(|| String::from("ends: ") + end.reason());
+        cx.trace(|| String::from("ends: ") + &end.reason());
         let Self { mut host, mut outputs, guard, .. } = self;
         let now = cx.now();
         outputs.requests.is_stopping = true;

@@ -11,7 +11,9 @@ use super::{
 };
 use crate::{
     core::Start,
-    host::{EvidenceStore, GroupMetadata, Host, RepairRecord, Settings, Setup, Stateless, poison::Guard},
+    host::{
+        EvidenceStore, GroupMetadata, Health, Host, RepairRecord, Settings, Setup, Stateless, poison::Guard,
+    },
     recovery::{
         self,
         state::{LogState, Opened},
@@ -62,7 +64,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         cx.group.results.reopened(&cx.group.history, reached);
     }
     let metadata = GroupMetadata::new(store.as_ref(), group);
-    let guard = Guard::open(metadata.clone(), id, reached, stored, 0);
+    let guard = Guard::open(metadata.clone(), Arc::new(Health::new(id, group)), reached, stored, 0);
     let guard =
         Arc::new(guard.map_err(|error| Violation::new("host", format!("{id} cannot start: {error}")))?);
     let (machine, probe) = Probed::new(cx.world, id, machine, cx.hardware.defects[cx.group.index].clone());
@@ -85,7 +87,6 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         guard: guard.clone(),
         evidence: EvidenceStore::open(metadata.clone()),
         repair: RepairRecord::open(metadata),
-        metrics: Arc::default(),
     };
     let host = Host::new(now, setup).map_err(|why| Violation::new("panic", why))?;
     let status = host.replica().status(now);

@@ -8,13 +8,13 @@ use crate::{
 };
 
 #[derive(Default)]
-pub(super) struct Alarms {
+pub(super) struct Findings {
     pub(super) log: Mutex<Option<String>>,
     /// The slot of each group's snapshot that cannot be read, and the error.
     pub(super) snapshots: Mutex<BTreeMap<GroupId, (Slot, String)>>,
 }
 
-impl Alarms {
+impl Findings {
     pub(super) fn describe(&self) -> Vec<String> {
         let log = lock(&self.log).clone().map(|why| format!("its log is incomplete: {why}"));
         let snapshots = lock(&self.snapshots);

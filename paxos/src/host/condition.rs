@@ -1,0 +1,122 @@
+//! The condition of a replica. Admission, leadership, the probes, the watchdog and the advice of `status` are pure
+//! functions of it.
+
+use serde::{Deserialize, Serialize};
+
+/// Whether a replica serves, and if not, why; see [`Group::condition`](crate::Group::condition).
+///
+/// It says nothing about the rest of the group: a replica that serves may lag, or lack a leader. If several conditions
+/// apply, the replica is in the last of them, which permits the least. Each has an [alarm](crate::alarm) with the details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "name", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Condition {
+    /// It takes commands and queries.
+    Serving,
+    /// Its state machine waits for something local, such as free space, and continues by itself.
+    Waiting,
+    /// Its state machine has stopped before a [poison](crate::Group::poison) command.
+    Paused,
+    /// It votes, but its results are unconfirmed, because its SQLite or another interpreter differs from the group's.
+    Standby {
+        /// Nothing else is wrong, and it stays on standby until more nodes are upgraded.
+        awaits_upgrade: bool,
+    },
+    /// It votes, but its state is wrong or damaged, and awaits a repair.
+    Withheld,
+    /// It has failed or was stopped, and no longer votes.
+    Halted {
+        /// It would halt again after a restart, as it does if its program is too old for the log.
+        awaits_operator: bool,
+    },
+    /// Its log contradicts the group's, so it no longer votes, also after a restart.
+    Quarantined,
+}
+
+/// What a request needs from a replica, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    /// A state that clients may see.
+    AnyState,
+    /// One that keeps up with the log, at least soon.
+    RecentState,
+    /// One that applies commands now.
+    LatestState,
+}
+
+impl Condition {
+    pub(crate) const fn admits(self, need: Need) -> bool {
+        match self {
+            Self::Serving => true,
+            Self::Waiting => !matches!(need, Need::LatestState),
+            Self::Paused => matches!(need, Need::AnyState),
+            Self::Standby { .. } | Self::Withheld | Self::Halted { .. } | Self::Quarantined => false,
+        }
+    }
+
+    /// A leader in any other condition hands over, because its service cannot perform a leader's duties.
+    pub(crate) const fn may_lead(self) -> bool {
+        matches!(self, Self::Serving)
+    }
+
+    /// Whether the replica counts as ready once it is in sync. A rolling upgrade must get past one that awaits it.
+    pub const fn may_be_ready(self) -> bool {
+        matches!(self, Self::Serving | Self::Standby { awaits_upgrade: true })
+    }
+
+    /// Whether the replica still takes part in its group.
+    pub const fn is_running(self) -> bool {
+        !matches!(self, Self::Halted { .. } | Self::Quarantined)
+    }
+
+    /// Whether a supervisor should restart the process. In any other condition, that would only hinder the operator.
+    pub const fn needs_restart(self) -> bool {
+        matches!(self, Self::Halted { awaits_operator: false })
+    }
+
+    /// What an operator should do, in words that a node's name completes. `None` if nothing is needed yet.
+    pub const fn advice(self) -> Option<&'static str> {
+        match self {
+            Self::Serving | Self::Standby { .. } | Self::Withheld => None,
+            Self::Waiting => Some("check the disk of"),
+            Self::Paused => Some("skip the command that has paused"),
+            Self::Halted { .. } => Some("fix what has halted"),
+            Self::Quarantined => Some("end the quarantine of"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::vec::Vec;
+
+    use super::{Condition::*, *};
+
+    #[test]
+    fn admission_leadership_the_probes_the_watchdog_and_the_advice_follow_from_the_condition() {
+        let table = [
+            (Serving, "stale bounded latest leads ready running", None),
+            (Waiting, "stale bounded running", Some("check the disk of")),
+            (Paused, "stale running", Some("skip the command that has paused")),
+            (Standby { awaits_upgrade: true }, "ready running", None),
+            (Standby { awaits_upgrade: false }, "running", None),
+            (Withheld, "running", None),
+            (Halted { awaits_operator: false }, "restart", Some("fix what has halted")),
+            (Halted { awaits_operator: true }, "", Some("fix what has halted")),
+            (Quarantined, "", Some("end the quarantine of")),
+        ];
+        for (condition, expected, advice) in table {
+            let columns = [
+                ("stale", condition.admits(Need::AnyState)),
+                ("bounded", condition.admits(Need::RecentState)),
+                ("latest", condition.admits(Need::LatestState)),
+                ("leads", condition.may_lead()),
+                ("ready", condition.may_be_ready()),
+                ("running", condition.is_running()),
+                ("restart", condition.needs_restart()),
+            ];
+            let holding: Vec<_> = columns.iter().filter(|(_, holds)| *holds).map(|(name, _)| *name).collect();
+            assert_eq!((holding.join(" ").as_str(), condition.advice()), (expected, advice), "{condition:?}");
+        }
+    }
+}
