@@ -20,6 +20,7 @@ fn remedy(tool: &str) -> String {
         "prlimit" => "util-linux",
         "promtool" => "prometheus",
         "redis-cli" => "redis-tools",
+        "script" => "bsdutils",
         "xz" => "xz-utils",
         other => other,
     };
