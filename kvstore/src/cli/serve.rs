@@ -43,11 +43,23 @@ pub(super) const THREADS_DETAILS: &str = "Each group runs on one thread at a tim
     several groups and spare cores. With more than one, clients blocked in BLPOP and similar commands are not served \
     in arrival order";
 
+/// The lines are short, because clap would wrap them without a backslash.
+const EXAMPLES: &str = r"  # A single node
+  kvstore serve --id 1 --cluster 1=127.0.0.1:7101
+
+  # One of three on this machine. Give the other two their own
+  # --id, --data-dir, --resp and --http.
+  kvstore serve --id 1 --data-dir data/1 \
+    --resp 127.0.0.1:7001 --http 127.0.0.1:7201 \
+    --cluster 1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103";
+
 /// Completes the subcommand, once it has all its flags.
 pub(super) fn finish(serve: Command) -> Command {
+    let style = *serve.get_styles().get_header();
+    let examples = format!("{style}Examples:{style:#}\n{EXAMPLES}");
     serve
-        .after_help("'kvstore serve --help' lists all flags.")
-        .after_long_help("")
+        .after_help(format!("{examples}\n\n'kvstore serve --help' lists all flags."))
+        .after_long_help(examples)
         .mut_args(|flag| show_only(BASIC_FLAGS, flag))
         .mut_arg("max_memory", |flag| {
             flag.value_parser(max_memory).default_value("auto").help(MAX_MEMORY_HELP)

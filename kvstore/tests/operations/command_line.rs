@@ -140,6 +140,11 @@ fn short_help_has_a_dozen_flags_and_long_help_groups_the_rest() {
     }
 }
 
+#[test]
+fn the_examples_in_the_help_of_serve_start_one_node_and_three() {
+    kvstore_testkit::help::run_serve_examples("kvstore", "resp", || kvstore(&[]));
+}
+
 #[cfg(feature = "tls")]
 #[test]
 fn generated_certificates_pass_strict_verification() {

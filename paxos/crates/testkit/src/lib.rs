@@ -8,6 +8,7 @@ pub mod accidents;
 mod addresses;
 pub mod clock;
 mod examples;
+pub mod help;
 pub mod http;
 pub mod manual;
 mod process;

@@ -1,4 +1,6 @@
-//! The program's first help page. clap has headings for flags, but only one for all subcommands.
+//! The program's first help page, and the examples of `serve`.
+//!
+//! clap has headings for flags, but only one for all subcommands.
 
 use clap::Command;
 
@@ -24,6 +26,23 @@ pub(super) fn lay_out(command: Command) -> Command {
   {name} status                # in another terminal: show their health
   {name} help serve            # list the flags of a command"
         ),
+    )
+}
+
+/// The examples of a service's `serve`. The lines are short, because clap would wrap them without a backslash.
+pub(super) fn serve_examples(program: &Command) -> String {
+    let name = program.get_name();
+    let style = *program.get_styles().get_header();
+    format!(
+        r"{style}Examples:{style:#}
+  # A single node
+  {name} serve --id 1 --cluster 1=127.0.0.1:7101
+
+  # One of three on this machine. Give the other two their own
+  # --id, --data-dir, --listen and --http.
+  {name} serve --id 1 --data-dir data/1 \
+    --listen 127.0.0.1:7001 --http 127.0.0.1:7201 \
+    --cluster 1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103"
     )
 }
 

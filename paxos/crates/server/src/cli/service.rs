@@ -8,6 +8,7 @@ use paxos::ApplyCommand;
 use super::{
     command_line::CommandLine,
     demo::{Demo, DemoOptions},
+    help::serve_examples,
     main::main,
     node_options::listener,
     parsing::show_only,
@@ -142,6 +143,7 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
         let own = extensions.subcommands.iter().flat_map(|it| it.command.get_subcommands());
         let flags = || extensions.flags.iter().map(|it| &it.command);
         let is_sharded = !matches!(&self.server.contents, Contents::Service(state) if state.shards() == 0);
+        let examples = serve_examples(&command);
         command
             .subcommands(own.map(|it| it.clone().display_order(0)))
             .mut_subcommand("placement", |it| {
@@ -149,8 +151,8 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
             })
             .mut_subcommand("serve", |serve| {
                 serve
-                    .after_help("'--help' lists all flags.")
-                    .after_long_help("")
+                    .after_help(format!("{examples}\n\n'--help' lists all flags."))
+                    .after_long_help(examples)
                     .mut_args(|flag| show_only(BASIC_FLAGS, flag))
                     .next_help_heading("Service")
                     .args(flags().flat_map(Command::get_arguments))

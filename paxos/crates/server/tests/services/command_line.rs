@@ -46,6 +46,13 @@ fn every_help_page_names_only_this_program() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn the_examples_in_the_help_of_serve_start_one_node_and_three() {
+    let cluster = Cluster::new("locks");
+    paxos_testkit::help::run_serve_examples("locks", "listen", || cluster.command(""));
+}
+
+#[test]
 #[ignore = "needs tools"]
 fn a_flag_of_the_service_is_also_a_variable_and_a_setting_in_the_file() {
     if !has_tool("curl") {
