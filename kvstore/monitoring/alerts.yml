@@ -55,44 +55,45 @@ groups:
           summary: "{{ $labels.instance }} has halted"
           action: "The log and `kvstore status` give the reason, usually a failed disk. Fix it, then restart the node."
       - alert: KvstoreGroupHalted
-        expr: paxos_group_halted{job=~"kvstore.*"} == 1
+        expr: >
+          paxos_group_halted{job=~"kvstore.*"} == 1
+          or on (job, instance, group) paxos_alarm{job=~"kvstore.*", kind=~"halted|paused|poison_command"} > 0
         labels: { severity: critical }
         annotations:
           summary: "Group {{ $labels.group }} has halted on {{ $labels.instance }}"
           action: "`kvstore status` and /livez give the reason. Fix it, then restart the node. The group's other replicas keep working."
       - alert: KvstoreQuarantined
-        expr: paxos_group_quarantined{job=~"kvstore.*"} == 1
+        expr: >
+          paxos_group_quarantined{job=~"kvstore.*"} == 1
+          or on (job, instance, group) paxos_alarm{job=~"kvstore.*", kind="quarantined"} > 0
         labels: { severity: critical }
         annotations:
           summary: "Group {{ $labels.group }} is quarantined on {{ $labels.instance }} because it differs from the other replicas or its disk was rolled back"
           action: "Do not delete the node's data: it may be the only copy of acknowledged writes. `kvstore status` gives the reason. Follow 'Quarantine' in the recovery manual to export the data and rebuild the node, and check the conditions for rebuilding first: the other voters are in sync and form a majority, every member has a disk ID, and no membership change is in progress or was forced."
       - alert: KvstoreReplicasDiffer
-        expr: paxos_digest_mismatches{job=~"kvstore.*"} > 0
+        expr: >
+          paxos_digest_mismatches{job=~"kvstore.*"} > 0
+          or on (job, instance, group) paxos_alarm{job=~"kvstore.*", kind=~"state_differs|state_disputed"} > 0
         labels: { severity: critical }
         annotations:
           summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} differs from that on other nodes"
           action: "The subcommand 'member diff' shows where. Follow 'When replicas differ' in the manual."
       - alert: KvstoreStateWithheld
-        expr: paxos_state_withheld{job=~"kvstore.*"} == 1
+        expr: >
+          paxos_state_withheld{job=~"kvstore.*"} == 1
+          or on (job, instance, group) paxos_alarm{job=~"kvstore.*", kind="withheld"} > 0
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} is wrong, and has not been repaired yet"
           action: "The subcommand status gives the reason. Follow 'When replicas differ' in the manual."
-      - alert: KvstoreAlarm
-        expr: >
-          increase(paxos_alarms_total{job=~"kvstore.*"}[15m]) > 0
-          or (paxos_alarms_total{job=~"kvstore.*"} > 0 and on (job, instance) process_uptime_seconds < 900)
-        labels: { severity: critical }
-        annotations:
-          summary: "Group {{ $labels.group }} on {{ $labels.instance }} detected an invariant violation"
-          action: "Search the log for 'alarm'."
       - alert: KvstoreDamagedReads
         expr: >
           paxos_damaged_slots{job=~"kvstore.*"} > 0
           or increase(paxos_damaged_reads_total{job=~"kvstore.*"}[1h]) > 0
           or increase(paxos_repaired_slots_total{job=~"kvstore.*"}[1h]) > 0
           or (paxos_damaged_reads_total{job=~"kvstore.*"} + paxos_repaired_slots_total > 0 and on (job, instance) process_uptime_seconds < 3600)
+          or on (job, instance, group) paxos_alarm{job=~"kvstore.*", kind="log_damaged"} > 0
         labels: { severity: critical }
         annotations:
           summary: "Corruption was found in the log of group {{ $labels.group }} on {{ $labels.instance }}"
@@ -101,12 +102,14 @@ groups:
         expr: >
           increase(paxos_snapshot_failures_total{job=~"kvstore.*"}[1h]) > 0
           or (paxos_snapshot_failures_total{job=~"kvstore.*"} > 0 and on (job, instance) process_uptime_seconds < 3600)
+          or on (job, instance, group) paxos_alarm{job=~"kvstore.*", kind="snapshots_fail"} > 0
         labels: { severity: warning }
         annotations:
           summary: "A snapshot of group {{ $labels.group }} on {{ $labels.instance }} was corrupt or could not be saved"
           action: "Check for a full or failing disk. The log cannot be trimmed until a snapshot succeeds."
       - alert: KvstoreWitnessOutrun
-        expr: max by (job, instance) (paxos_uncovered_voters{job=~"kvstore.*"}) > 0
+        expr: >
+          max by (job, instance) (paxos_uncovered_voters{job=~"kvstore.*"} or paxos_alarm{job=~"kvstore.*", kind="uncovered_voter"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -120,7 +123,9 @@ groups:
           summary: "Placement is paused or cannot proceed, so some groups may have too few copies"
           action: "Run kvstore placement show, which says why it waits."
       - alert: KvstoreDiskStalled
-        expr: max by (job, instance) (paxos_disk_stalled{job=~"kvstore.*"}) == 1 unless on (job, instance) paxos_log_waits_for_room == 1
+        expr: >
+          max by (job, instance) (paxos_disk_stalled{job=~"kvstore.*"} or paxos_alarm{job=~"kvstore.*", kind="disk_stalled"}) == 1
+          unless on (job, instance) paxos_log_waits_for_room == 1
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -238,35 +243,41 @@ groups:
           summary: "{{ $labels.instance }} is dropping log lines"
           action: "Check that its standard error is being read and that the destination disk is not full. The node keeps working."
       - alert: KvstoreCertificateExpires
-        expr: kvstore_tls_certificate_expiry_seconds{job=~"kvstore.*"} - time() < 14 * 86400
+        expr: paxos_alarm{job=~"kvstore.*", kind="certificate_expires"} > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The TLS certificate of {{ $labels.instance }} expires within two weeks"
+          summary: "The TLS certificate of {{ $labels.instance }} expires soon"
           action: "Replace the files named by --tls-cert and --tls-key. The node reloads them without a restart."
       - alert: KvstoreCertificateExpired
-        expr: kvstore_tls_certificate_expiry_seconds{job=~"kvstore.*"} - time() < 86400
+        expr: >
+          kvstore_tls_certificate_expiry_seconds{job=~"kvstore.*"} - time() < 86400
+          and on (job, instance) paxos_alarm{job=~"kvstore.*", kind="certificate_expires"} > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} has expired or expires within a day"
           action: "Renew it now. Clients and other nodes reject an expired certificate."
       - alert: KvstoreCertificateAuthorityExpires
-        expr: kvstore_tls_ca_expiry_seconds{job=~"kvstore.*"} - time() < 30 * 86400
+        expr: paxos_alarm{job=~"kvstore.*", kind="authority_expires"} > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The CA certificate of {{ $labels.instance }} expires within 30 days"
+          summary: "The CA certificate of {{ $labels.instance }} expires soon"
           action: "Add the new CA to --tls-ca on every node and client, then replace the certificates that the old one issued."
       - alert: KvstoreCertificateAuthorityExpired
-        expr: kvstore_tls_ca_expiry_seconds{job=~"kvstore.*"} - time() < 86400
+        expr: >
+          kvstore_tls_ca_expiry_seconds{job=~"kvstore.*"} - time() < 86400
+          and on (job, instance) paxos_alarm{job=~"kvstore.*", kind="authority_expires"} > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "The CA certificate of {{ $labels.instance }} has expired or expires within a day"
           action: "Renew it now. Most clients reject every certificate of an expired CA."
       - alert: KvstoreCertificateRefused
-        expr: kvstore_tls_certificate_refused{job=~"kvstore.*"} == 1
+        expr: >
+          kvstore_tls_certificate_refused{job=~"kvstore.*"} == 1
+          or on (job, instance) paxos_alarm{job=~"kvstore.*", kind=~"renewal_refused|certificate_rejected|handshake_fails"} > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -288,7 +299,9 @@ groups:
           summary: "The last {{ $value | humanizeDuration }} of group {{ $labels.group }} cannot be restored from the archive"
           action: "`kvstore status` shows the newest restorable time and the cause. Fix it before the log is trimmed."
       - alert: KvstoreArchiveFailing
-        expr: paxos_archive_alarm{job=~"kvstore.*"} == 1
+        expr: >
+          paxos_archive_alarm{job=~"kvstore.*"} == 1
+          or on (job, instance) paxos_alarm{job=~"kvstore.*", kind="archive_fails"} > 0
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -305,21 +318,48 @@ groups:
         expr: >
           increase(paxos_archive_gaps_total{job=~"kvstore.*"}[1h]) > 0
           or (paxos_archive_gaps_total{job=~"kvstore.*"} > 0 and on (job, instance) process_uptime_seconds < 3600)
+          or on (job, instance) paxos_alarm{job=~"kvstore.*", kind="archive_gap"} > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} trimmed log entries before it could archive them"
           action: "`kvstore archive list` shows the gap. Raise --archive-log-bytes to bridge longer outages."
       - alert: KvstoreClockWrong
-        expr: abs(paxos_clock_offset_seconds{job=~"kvstore.*"}) >= 0.5
+        expr: >
+          abs(paxos_clock_offset_seconds{job=~"kvstore.*"}) >= 0.5
+          or on (job, instance) paxos_alarm{job=~"kvstore.*", kind="clock_wrong"} > 0
         for: 30s
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from the majority's"
           action: "Synchronize it with NTP."
       - alert: KvstoreClusterTimeOff
-        expr: abs(paxos_cluster_time_offset_seconds{job=~"kvstore.*"}) >= 0.5
+        expr: >
+          abs(paxos_cluster_time_offset_seconds{job=~"kvstore.*"}) >= 0.5
+          or on (job, instance) paxos_alarm{job=~"kvstore.*", kind="cluster_time_off"} > 0
         for: 15s
         labels: { severity: warning }
         annotations:
           summary: "Cluster time on {{ $labels.instance }} is {{ $value | humanizeDuration }} from the clocks of most nodes"
           action: "Check the clocks of all nodes. If they are right, `kvstore status` says what follows."
+      # Every kind of alarm that has no rule above, by its severity.
+      - alert: KvstoreAlarm
+        expr: paxos_alarm{job=~"kvstore.*", severity="critical", kind!~"halted|paused|poison_command|quarantined|state_differs|state_disputed|certificate_rejected|handshake_fails|disk_stalled"} > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has the alarm {{ $labels.kind }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          action: "`kvstore status` has its text. Look up its kind under 'Alarms' in the manual."
+      - alert: KvstoreAlarmWarning
+        expr: paxos_alarm{job=~"kvstore.*", severity="warning", kind!~"withheld|renewal_refused|clock_wrong|cluster_time_off|certificate_expires|uncovered_voter|archive_fails|authority_expires|log_damaged|snapshots_fail|archive_gap"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the alarm {{ $labels.kind }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          action: "`kvstore status` has its text. Look up its kind under 'Alarms' in the manual."
+      - alert: KvstoreAlarmLasts
+        expr: paxos_alarm{job=~"kvstore.*", severity="notice"} > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the alarm {{ $labels.kind }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          action: "`kvstore status` has its text. Look up its kind under 'Alarms' in the manual."

@@ -188,6 +188,12 @@ tests:
       - { series: 'kvstore_tls_ca_expiry_seconds{job="kvstore", instance="a1"}', values: "5184000x20" }
       - { series: 'kvstore_tls_ca_expiry_seconds{job="kvstore", instance="a2"}', values: "1728000x20" }
       - { series: 'kvstore_tls_ca_expiry_seconds{job="kvstore", instance="a3"}', values: "3600x20" }
+      # A fresh certificate of one day has no alarm.
+      - { series: 'kvstore_tls_certificate_expiry_seconds{job="kvstore", instance="a4"}', values: "86000x20" }
+      - { series: 'paxos_alarm{job="kvstore", instance="a2", kind="certificate_expires", severity="warning"}', values: "1x20" }
+      - { series: 'paxos_alarm{job="kvstore", instance="a3", kind="certificate_expires", severity="warning"}', values: "1x20" }
+      - { series: 'paxos_alarm{job="kvstore", instance="a2", kind="authority_expires", severity="warning"}', values: "1x20" }
+      - { series: 'paxos_alarm{job="kvstore", instance="a3", kind="authority_expires", severity="warning"}', values: "1x20" }
       - { series: 'kvstore_tls_certificate_refused{job="kvstore", instance="a1"}', values: "0x20" }
       - { series: 'kvstore_tls_certificate_refused{job="kvstore", instance="a2"}', values: "1x20" }
     promql_expr_test:

@@ -88,7 +88,7 @@ impl Selection {
                 this.create(files, move |new| copy(&store, new))
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData && self.has_peers => {
-                tracing::error!(directory = %directory.display(), %error, "alarm: the state is damaged; keeping it in `damaged`, and taking a peer's");
+                tracing::error!(directory = %directory.display(), %error, "the state is damaged; keeping it in `damaged`, and taking a peer's");
                 files.set_aside()?;
                 this.create(files, |_| Ok(()))
             }

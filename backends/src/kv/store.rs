@@ -240,7 +240,7 @@ impl Shared {
             && state.damage().is_none()
             && state.fault.replace(fault.clone()).is_none()
         {
-            tracing::error!("alarm: {fault}");
+            tracing::error!("{fault}");
             self.changed.notify_all();
         }
     }

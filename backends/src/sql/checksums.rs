@@ -219,7 +219,7 @@ impl Checksums {
         is_intact
     }
 
-    /// Raises the alarm, and returns `false`.
+    /// Records the damage, and returns `false`.
     fn reject(&self, state: &mut State, page: Page, file: &str) -> bool {
         if !state.is_closed {
             // The read fails in any case.
@@ -229,7 +229,7 @@ impl Checksums {
             let path = self.database.display();
             let remedy = remedy(&self.database);
             let why = format!("page {} in {file} does not match its checksum; {remedy}", page.number);
-            tracing::error!(%path, %why, "alarm: the SQLite file is damaged");
+            tracing::error!(%path, %why, "the SQLite file is damaged");
             if !state.is_closed {
                 state.header.damaged = page;
                 let _ = self.table.set_header(state.header);

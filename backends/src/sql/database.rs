@@ -52,7 +52,7 @@ pub fn open_replaceable<S: SqlService>(
     match open_with(&path, lock, options.clone(), Unreplicated::Reject) {
         Err(error) if is_unreadable(&error) => {
             let why = with_path(&path, error);
-            tracing::error!(%why, "alarm: the SQLite file is damaged; keeping it with the suffix -damaged, and taking a peer's");
+            tracing::error!(%why, "the SQLite file is damaged; keeping it with the suffix -damaged, and taking a peer's");
             let (path, lock) = claim(&path)?;
             files::keep_damaged(&path)?;
             files::remove(&path)?;

@@ -135,13 +135,13 @@ impl Readers {
         self.mismatch().or_else(|| lock(&self.findings.damage).clone())
     }
 
-    /// Raises an alarm if `error` reports damage in the file.
+    /// Records the damage, if `error` reports any in the file.
     pub(super) fn note_damage(&self, error: &sqlx::Error) {
         if integrity::is_damage(error) {
             let why = with_path(&self.path, error);
             tracing::error!(
                 %why,
-                "alarm: the SQLite file is damaged"
+                "the SQLite file is damaged"
             );
             *lock(&self.findings.damage) = Some(why.to_string());
         }

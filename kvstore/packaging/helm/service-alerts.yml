@@ -25,38 +25,49 @@ groups:
           summary: "Group {{ $labels.group }} has no leader, so it cannot be read or written"
           action: "Run the subcommand status, which names the nodes to start."
       - alert: ServiceGroupHalted
-        expr: paxos_group_halted{job="SERVICE"} == 1
+        expr: >
+          paxos_group_halted{job="SERVICE"} == 1
+          or on (job, instance, group) paxos_alarm{job="SERVICE", kind=~"halted|paused|poison_command"} > 0
         labels: { severity: critical }
         annotations:
           summary: "Group {{ $labels.group }} has halted on {{ $labels.instance }}"
           action: "The subcommand status gives the reason. If it has halted on all its nodes, see the subcommand skip."
       - alert: ServiceQuarantined
-        expr: paxos_group_quarantined{job="SERVICE"} == 1
+        expr: >
+          paxos_group_quarantined{job="SERVICE"} == 1
+          or on (job, instance, group) paxos_alarm{job="SERVICE", kind="quarantined"} > 0
         labels: { severity: critical }
         annotations:
           summary: "Group {{ $labels.group }} is quarantined on {{ $labels.instance }}"
           action: "Do not delete the node's data. Follow 'Quarantine' in the recovery manual."
       - alert: ServiceReplicasDiffer
-        expr: paxos_digest_mismatches{job="SERVICE"} > 0
+        expr: >
+          paxos_digest_mismatches{job="SERVICE"} > 0
+          or on (job, instance, group) paxos_alarm{job="SERVICE", kind=~"state_differs|state_disputed"} > 0
         labels: { severity: critical }
         annotations:
           summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} differs from that on other nodes"
           action: "The subcommand 'member diff' shows where. Follow 'When replicas differ' in the manual."
       - alert: ServiceStateWithheld
-        expr: paxos_state_withheld{job="SERVICE"} == 1
+        expr: >
+          paxos_state_withheld{job="SERVICE"} == 1
+          or on (job, instance, group) paxos_alarm{job="SERVICE", kind="withheld"} > 0
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} is wrong, and has not been repaired yet"
           action: "The subcommand status gives the reason. Follow 'When replicas differ' in the manual."
       - alert: ServiceDatabaseDamaged
-        expr: paxos_sqlite_damaged{job="SERVICE"} > 0
+        expr: >
+          paxos_sqlite_damaged{job="SERVICE"} > 0
+          or on (job, instance) paxos_alarm{job="SERVICE", kind="state_damaged"} > 0
         labels: { severity: critical }
         annotations:
           summary: "A database on {{ $labels.instance }} has failed its integrity check"
           action: "Check the disk, and rebuild the node."
       - alert: ServiceDiskStalled
-        expr: max by (job, instance) (paxos_disk_stalled{job="SERVICE"}) == 1
+        expr: >
+          max by (job, instance) (paxos_disk_stalled{job="SERVICE"} or paxos_alarm{job="SERVICE", kind="disk_stalled"}) == 1
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -91,36 +102,66 @@ groups:
           summary: "Placement is paused or cannot proceed, so some shards may have too few copies"
           action: "Run the subcommand placement show, which says why it waits."
       - alert: ServiceArchiveFailing
-        expr: paxos_archive_alarm{job="SERVICE"} == 1
+        expr: >
+          paxos_archive_alarm{job="SERVICE"} == 1
+          or on (job, instance) paxos_alarm{job="SERVICE", kind="archive_fails"} > 0
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} cannot archive"
           action: "The subcommand status gives the reason."
       - alert: ServiceCertificateExpires
-        expr: paxos_server_tls_certificate_expiry_seconds{job="SERVICE"} - time() < 14 * 86400
+        expr: paxos_alarm{job="SERVICE", kind="certificate_expires"} > 0
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within two weeks"
+          summary: "The certificate of {{ $labels.instance }} expires soon"
           action: "Replace the files. The node reloads them by itself."
       - alert: ServiceCertificateRefused
-        expr: paxos_server_tls_certificate_refused{job="SERVICE"} == 1
+        expr: >
+          paxos_server_tls_certificate_refused{job="SERVICE"} == 1
+          or on (job, instance) paxos_alarm{job="SERVICE", kind=~"renewal_refused|certificate_rejected|handshake_fails"} > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot use its new TLS certificate, or its peers reject the current one"
           action: "The log and `status` give the reason. Correct the files before any node restarts."
       - alert: ServiceClockWrong
-        expr: abs(paxos_clock_offset_seconds{job="SERVICE"}) >= 0.5
+        expr: >
+          abs(paxos_clock_offset_seconds{job="SERVICE"}) >= 0.5
+          or on (job, instance) paxos_alarm{job="SERVICE", kind="clock_wrong"} > 0
         for: 30s
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from the majority's"
           action: "Synchronize it with NTP."
       - alert: ServiceClusterTimeOff
-        expr: abs(paxos_cluster_time_offset_seconds{job="SERVICE"}) >= 0.5
+        expr: >
+          abs(paxos_cluster_time_offset_seconds{job="SERVICE"}) >= 0.5
+          or on (job, instance) paxos_alarm{job="SERVICE", kind="cluster_time_off"} > 0
         for: 15s
         labels: { severity: warning }
         annotations:
           summary: "Cluster time on {{ $labels.instance }} is {{ $value | humanizeDuration }} from the clocks of most nodes"
           action: "Check the clocks of all nodes. If they are right, `status` says what follows."
+      # Every kind of alarm that has no rule above, by its severity.
+      - alert: ServiceAlarm
+        expr: paxos_alarm{job="SERVICE", severity="critical", kind!~"halted|paused|poison_command|quarantined|state_differs|state_disputed|certificate_rejected|handshake_fails|disk_stalled|state_damaged"} > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has the alarm {{ $labels.kind }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          action: "The subcommand status has its text. Look up its kind under 'Alarms' in the manual."
+      - alert: ServiceAlarmWarning
+        expr: paxos_alarm{job="SERVICE", severity="warning", kind!~"withheld|archive_fails|renewal_refused|clock_wrong|cluster_time_off|certificate_expires"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the alarm {{ $labels.kind }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          action: "The subcommand status has its text. Look up its kind under 'Alarms' in the manual."
+      - alert: ServiceAlarmLasts
+        expr: paxos_alarm{job="SERVICE", severity="notice"} > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the alarm {{ $labels.kind }}{{ with $labels.group }} in group {{ . }}{{ end }}"
+          action: "The subcommand status has its text. Look up its kind under 'Alarms' in the manual."

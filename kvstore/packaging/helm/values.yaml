@@ -132,7 +132,7 @@ readinessProbe:
   timeoutSeconds: 2
   failureThreshold: 3
 
-# Three minutes, so that a quarantined node has time to rebuild itself.
+# Restarts a halted node after three minutes. One that waits for an operator, as in quarantine, stays up.
 livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5

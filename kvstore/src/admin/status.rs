@@ -45,7 +45,6 @@ pub(crate) fn amend(cluster: &Cluster, services: &Services, listener: ListenerKi
         report.stopping = is_stopping(cluster, services);
         report.ready &= !report.stopping;
     }
-    report.alarms.extend(services.auth.warning());
     report.level = cluster.version.active().0;
     report.level_obstacle = cluster.version.blocker();
     report.resp = cluster.directory.own_addresses(listener).resp;

@@ -1,6 +1,7 @@
 //! What operators use: the command line, backup and import, TLS, monitoring, and the manual.
 
 mod admin;
+mod alarms;
 mod archiving;
 mod backup;
 mod bench;

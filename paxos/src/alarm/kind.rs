@@ -107,7 +107,7 @@ kinds! {
     /// A node of another bootstrap, or with an unknown disk, contacts this one.
     Stranger = "stranger", Warning;
     /// An initial member has never taken part.
-    AbsentMember = "absent_member", Notice;
+    AbsentMember = "absent_member", Warning;
     /// This machine's clock differs from the majority's.
     ClockWrong = "clock_wrong", Warning;
     /// Cluster time differs from the clocks of most nodes.

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, format, string::String, time::Duration};
 
 use super::{
-    context::{Context, End, GroupView},
+    context::{Context, GroupView},
+    end::End,
     io::Io,
     status::GroupStatus,
 };
@@ -22,8 +23,8 @@ pub(super) struct Incidents(BTreeMap<Option<NodeId>, Incident>);
 
 struct Incident {
     at: Time,
-    /// `None` if the peer was no member.
-    disk: Option<Option<StorageId>>,
+    /// `None` if the peer was no member, or had no recorded disk.
+    disk: Option<StorageId>,
     text: String,
 }
 
@@ -91,8 +92,8 @@ impl Incidents {
     }
 }
 
-fn disk_of(group: &GroupView, peer: Option<NodeId>) -> Option<Option<StorageId>> {
-    Some(group.membership.member(peer?)?.storage)
+fn disk_of(group: &GroupView, peer: Option<NodeId>) -> Option<StorageId> {
+    group.membership.member(peer?)?.storage
 }
 
 /// Raises and ends the alarms whose causes are part of the status.

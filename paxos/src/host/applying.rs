@@ -6,7 +6,8 @@ use tracing::{Span, debug_span};
 
 use super::{
     condition::Condition,
-    context::{Budget, Context, End},
+    context::{Budget, Context},
+    end::End,
     health::Cause,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind},

@@ -1,11 +1,6 @@
 //! The state that all parts of a host share.
 
-use std::{
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    time::Duration,
-};
+use std::{string::String, sync::Arc, time::Duration};
 
 use super::{
     condition::{Condition, Need},
@@ -19,8 +14,8 @@ use super::{
 use crate::{
     core::{self, Input, Rejection, Replica, Token},
     metrics::GroupMetrics,
-    state_machine::{MachineError, Provenance},
-    types::{Ballot, GroupId, Identity, Membership, Quarantine, Time},
+    state_machine::Provenance,
+    types::{Ballot, GroupId, Identity, Membership, Time},
 };
 
 /// The time budget of one cycle for answering reads.
@@ -44,34 +39,6 @@ pub(crate) struct Settings {
     pub(crate) is_strict: bool,
     /// Identifies the executable.
     pub(crate) build: u64,
-}
-
-/// Why a group ends.
-#[derive(Debug)]
-pub(crate) enum End {
-    /// The group was stopped on request.
-    Stopped(String),
-    /// The group cannot continue, but its replica can still report the outcome of open proposals.
-    Halted(String),
-    /// Likewise, and a restart would end the same way.
-    Stuck(String),
-    /// Likewise, for this cause of a quarantine.
-    Quarantined(String),
-    /// The replica violated an invariant and must not be called again.
-    Broken(String),
-}
-
-impl End {
-    pub(crate) fn reason(&self) -> String {
-        match self {
-            Self::Stopped(why) | Self::Halted(why) | Self::Stuck(why) | Self::Broken(why) => why.clone(),
-            Self::Quarantined(cause) => format!("{cause}; {}", Quarantine::ADVICE),
-        }
-    }
-
-    pub(super) fn of_failure(error: &MachineError) -> Self {
-        if error.is_outdated() { Self::Stuck(error.to_string()) } else { Self::Halted(error.to_string()) }
-    }
 }
 
 /// The time that one cycle may spend in state machines. Hosts that run on one thread share it.
@@ -119,7 +86,7 @@ impl GroupView {
     /// Whether clients may see the state.
     #[inline]
     pub(super) fn is_visible(&self) -> bool {
-        self.health.condition().admits(Need::AnyState)
+        self.health.condition().admits(Need::Any)
     }
 
     /// What a client is told if the replica's condition does not admit its request.

@@ -6,11 +6,7 @@
 
 use std::format;
 
-use super::{
-    any_machine::AnyMachine,
-    context::{Context, End},
-    io::Io,
-};
+use super::{any_machine::AnyMachine, context::Context, end::End, io::Io};
 use crate::{
     core::{Input, Output, Token},
     recovery::state::BOOTSTRAP_ADVICE,

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use super::{condition::Condition, context::End};
+use super::{condition::Condition, end::End};
 use crate::{
     alarm::{AlarmKind, Alarms},
     metrics::GroupMetrics,

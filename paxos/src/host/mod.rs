@@ -54,6 +54,7 @@ mod condition;
 mod context;
 mod cycle;
 mod digest;
+mod end;
 mod event;
 mod evidence;
 mod foreign;
@@ -81,8 +82,9 @@ mod waiting;
 
 pub(crate) use self::{
     any_machine::AnyMachine,
-    context::{Budget, End, ON_STANDBY, Settings},
+    context::{Budget, ON_STANDBY, Settings},
     cycle::{Host, Setup},
+    end::End,
     event::{Event, Loaded, Request},
     evidence::EvidenceStore,
     health::{Cause, Health},

@@ -24,7 +24,8 @@ pub(crate) use self::record::RepairRecord;
 use super::{
     alarms,
     condition::Condition,
-    context::{Context, End},
+    context::Context,
+    end::End,
     health::{Cause, Health},
     io::{Io, Notice},
     job::{Done, Job, JobKind},

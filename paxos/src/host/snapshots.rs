@@ -18,7 +18,8 @@ use std::{
 use super::{
     any_machine::AnyMachine,
     condition::Need,
-    context::{Context, End},
+    context::Context,
+    end::End,
     io::{Answer, Io},
     job::{ChunkRequest, Done, Job, JobKind, Saved},
     store::{self, Cancel, CancelOnDrop},
@@ -135,7 +136,7 @@ impl Snapshots {
         if let Some(why) = self.off.clone() {
             return Some(SnapshotError::Off(why));
         }
-        if let Some(why) = cx.group.refusal(Need::RecentState) {
+        if let Some(why) = cx.group.refusal(Need::Recent) {
             return Some(SnapshotError::Stopped(why));
         }
         // The machine may persist its own state, at a slot that log replay has not reached yet.

@@ -1,6 +1,6 @@
 //! The fields of a certificate that rustls does not expose.
 
-use std::time::SystemTime;
+use std::{ops::Range, time::SystemTime};
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_cert::{
@@ -27,6 +27,10 @@ impl Certificate {
 
     pub(super) fn expiry(&self) -> SystemTime {
         self.fields().validity().not_after.to_system_time()
+    }
+
+    fn period(&self) -> Range<SystemTime> {
+        self.fields().validity().not_before.to_system_time()..self.expiry()
     }
 
     pub(super) fn is_valid_at(&self, time: UnixTime) -> bool {
@@ -74,25 +78,30 @@ impl Certificate {
     }
 }
 
-/// The earliest expiry time of the first certificate of `chain` and the intermediate certificates that it depends on.
+/// The validity periods of the first certificate of `chain` and the intermediate certificates that it depends on.
 /// A copy of the root does not count, because the other side uses its own.
-pub(super) fn chain_expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
-    let (own, others) = chain.split_first()?;
-    let own = Certificate::parse(own)?;
+pub(super) fn chain_periods(chain: &[CertificateDer<'_>]) -> Vec<Range<SystemTime>> {
+    let Some((own, others)) = chain.split_first() else { return Vec::new() };
+    let Some(own) = Certificate::parse(own) else { return Vec::new() };
     let mut intermediates = parse_all(others);
     intermediates.retain(|it| !it.is_issued_by(it));
-    issuers(&own, &intermediates).chain([&own]).map(Certificate::expiry).min()
+    issuers(&own, &intermediates).chain([&own]).map(Certificate::period).collect()
 }
 
-/// The earliest expiry time of the CAs in `trusted` that `chain` depends on, or of all CAs in `trusted` if it
+/// The validity periods of the CAs in `trusted` that `chain` depends on, or of all CAs in `trusted` if it
 /// depends on none. A bundle often holds expired CAs that nothing uses, so those must not count.
-pub(super) fn authority_expiry(
+pub(super) fn authority_periods(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
-) -> Option<SystemTime> {
+) -> Vec<Range<SystemTime>> {
     let trusted = parse_all(trusted);
-    let used = parse_all(chain).iter().find_map(|it| issuers(it, &trusted).map(Certificate::expiry).min());
-    used.or_else(|| trusted.iter().map(Certificate::expiry).min())
+    let periods = |of: &Certificate| issuers(of, &trusted).map(Certificate::period).collect::<Vec<_>>();
+    let used = parse_all(chain).iter().map(periods).find(|periods| !periods.is_empty());
+    used.unwrap_or_else(|| trusted.iter().map(Certificate::period).collect())
+}
+
+pub(super) fn first_end(periods: &[Range<SystemTime>]) -> Option<SystemTime> {
+    periods.iter().map(|period| period.end).min()
 }
 
 fn parse_all(certificates: &[CertificateDer<'_>]) -> Vec<Certificate> {
@@ -117,6 +126,14 @@ mod tests {
 
     fn expiry(der: &[u8]) -> Option<SystemTime> {
         Some(Certificate::parse(der)?.expiry())
+    }
+
+    fn chain_expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
+        first_end(&chain_periods(chain))
+    }
+
+    fn authority_expiry(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Option<SystemTime> {
+        first_end(&authority_periods(chain, trusted))
     }
 
     fn params(name: &str, year: i32) -> CertificateParams {

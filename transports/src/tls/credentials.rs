@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     io,
+    ops::Range,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError, RwLock},
     time::SystemTime,
@@ -19,7 +20,7 @@ use rustls::{
 use tokio::net::TcpStream;
 
 use super::{
-    certificate::{Certificate, authority_expiry, chain_expiry},
+    certificate::{Certificate, authority_periods, chain_periods, first_end},
     defect::Defect,
     names::server_name,
     pem::{certificates, key},
@@ -67,8 +68,8 @@ struct Loaded {
     serve_all: Option<Arc<ServerConfig>>,
     serve_certified: Option<Arc<ServerConfig>>,
     connect: Option<Arc<ClientConfig>>,
-    expiry: Option<SystemTime>,
-    authority_expiry: Option<SystemTime>,
+    periods: Vec<Range<SystemTime>>,
+    authority_periods: Vec<Range<SystemTime>>,
 }
 
 impl Credentials {
@@ -187,13 +188,23 @@ impl Credentials {
 
     /// The earliest expiry time of the certificate and the intermediate certificates that it depends on.
     pub fn expiry(&self) -> Option<SystemTime> {
-        self.current().expiry
+        first_end(&self.current().periods)
     }
 
     /// The earliest expiry time of the trusted CAs that the certificate was issued under, or of all trusted
     /// CAs if its issuer is not among them.
     pub fn authority_expiry(&self) -> Option<SystemTime> {
-        self.current().authority_expiry
+        first_end(&self.current().authority_periods)
+    }
+
+    /// The validity period of each certificate that counts for [`expiry`](Self::expiry).
+    pub fn validity_periods(&self) -> Vec<Range<SystemTime>> {
+        self.current().periods.clone()
+    }
+
+    /// The validity period of each CA that counts for [`authority_expiry`](Self::authority_expiry).
+    pub fn authority_validity_periods(&self) -> Vec<Range<SystemTime>> {
+        self.current().authority_periods.clone()
     }
 
     /// Checks the certificate for defects that make [`connect`](Self::connect) reject a server regardless of
@@ -349,8 +360,11 @@ impl Loaded {
             serve_all: serve(Callers::All).map_err(unusable)?,
             serve_certified: serve(Callers::Certified).map_err(unusable)?,
             connect: connect().map_err(unusable)?,
-            expiry: chain_expiry(&chain),
-            authority_expiry: verifier.as_ref().and_then(|it| authority_expiry(&chain, it.trusted())),
+            periods: chain_periods(&chain),
+            authority_periods: verifier
+                .as_ref()
+                .map(|it| authority_periods(&chain, it.trusted()))
+                .unwrap_or_default(),
             chain,
             verifier,
             contents,

@@ -92,7 +92,7 @@ spec:
             httpGet: {path: {{ .Values.sharding.enabled | ternary "/trafficz" "/readyz" }}, port: admin, scheme: {{ $scheme }}}
             {{- toYaml .Values.readinessProbe | nindent 12 }}
           livenessProbe:
-            httpGet: {path: {{ .Values.sharding.enabled | ternary "/livez?any" "/livez" | quote }}, port: admin, scheme: {{ $scheme }}}
+            httpGet: {path: {{ .Values.sharding.enabled | ternary "/livez?any&restart" "/livez?restart" | quote }}, port: admin, scheme: {{ $scheme }}}
             {{- toYaml .Values.livenessProbe | nindent 12 }}
           {{- if and .Values.shutdownDelaySeconds (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
           lifecycle:

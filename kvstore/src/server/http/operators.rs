@@ -139,17 +139,17 @@ impl Running for Operators {
     }
 
     /// Asks with the request's credentials.
-    async fn report_of(
+    async fn status_of(
         &self,
         _: &LocalNode,
         other: NodeId,
         headers: &HeaderMap,
         timeout: Duration,
-    ) -> Result<Report, String> {
+    ) -> Result<FullReport, String> {
         let login = basic_login(headers).map(|(user, password)| Login { user, secret: Secret(password) });
         let address = self.0.cluster.directory.endpoint(other, login.is_some());
         let address = address.ok_or("it has not announced a client address")?;
-        Ok(fetch_report(&address, login.as_ref(), timeout).await.map_err(|error| error.to_string())?.report)
+        fetch_report(&address, login.as_ref(), timeout).await.map_err(|error| error.to_string())
     }
 }
 

@@ -9,6 +9,7 @@ use std::{
 use kvstore_engine::{ClusterVersion, Reply, op};
 use paxos::{
     ReadError, Slot,
+    alarm::AlarmKind,
     core::Standing,
     node::{GroupStatus, PoisonState, Read},
 };
@@ -64,7 +65,7 @@ impl Auth {
 
     /// Polls for changes of the users. Never returns.
     pub(crate) async fn run(&self) {
-        let mut logged = None;
+        let mut was_stale = false;
         loop {
             self.reload(LOCAL).await;
             let is_leader = || self.cluster.replicas.first().is_some_and(Replica::is_leader);
@@ -72,18 +73,18 @@ impl Auth {
                 // Stores the initial password. After a failure the next iteration retries.
                 let _ = self.set_user(DEFAULT_USER, &[]).await;
             }
-            let warning =
-                self.warning().or_else(|| self.users.is_password_file_stale().then(|| STALE_FLAG.into()));
-            if let Some(warning) = warning.as_ref().filter(|_| warning != logged) {
-                tracing::warn!("{warning}");
+            self.cluster.local().set_alarm(AlarmKind::NoPassword, self.warning());
+            let is_stale = self.users.is_password_file_stale();
+            if is_stale && !was_stale {
+                tracing::warn!("{STALE_FLAG}");
             }
-            logged = warning;
+            was_stale = is_stale;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// A warning if clients need no password although they probably should.
-    pub(crate) fn warning(&self) -> Option<String> {
+    fn warning(&self) -> Option<String> {
         let address = &self.cluster.settings.addresses.resp;
         let problem = if !self.users.are_exposed() {
             return None;

@@ -195,5 +195,5 @@ fn an_abort() {
 #[ignore = "slow"]
 fn an_endless_loop() {
     let log = Cluster::start("an_endless_loop").recover_from("loop");
-    assert!(log.contains("alarm: the state machine has been applying command 1."), "{log}");
+    assert!(log.contains("is stalled: the state machine has been applying command 1."), "{log}");
 }

@@ -2,32 +2,16 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use paxos::{alarm::AlarmKind, node::Condition};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    placement_report::NO_MAJORITY,
+    diagnosis::Diagnosis,
     report::{GroupReport, MemberReport, Report},
+    sentences::{self, EXPORT},
     witnesses,
 };
-use crate::{
-    net::{HANDSHAKE_FAILS, REJECTED_BY_PEERS},
-    program::Program,
-};
-
-/// The end of the alarm of a group that has halted at a poison command.
-pub(super) fn skip_advice(program: Program) -> String {
-    format!("see '{program} skip'")
-}
-
-/// The end of the alarm of a quarantined group.
-pub(super) const EXPORT_ADVICE: &str = "backup save FILE --data-dir DIR";
-/// The start of the alarm of a node that takes no traffic, whatever the state of its replicas.
-pub(super) const NOT_READY: &str = "not ready: ";
-/// A part of the alarm of a replica that may be giving wrong answers.
-pub(super) const DISPUTED: &str = ", and no majority confirms it";
-/// Follows "group N " in the alarm of a replica that votes, but does not serve.
-pub(super) const ON_STANDBY: &str = "is on standby: ";
-const MAJORITY_LOST: &str = "no majority can return";
+use crate::program::Program;
 
 /// The health of a cluster, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,10 +37,12 @@ pub struct Verdict {
 impl Verdict {
     /// Derives the health from the reports of the nodes that answered.
     pub fn of(program: Program, reports: &[&Report]) -> Self {
-        let mut groups: BTreeMap<u32, Vec<(u64, &GroupReport)>> = BTreeMap::new();
-        // A replica that was removed has an outdated view.
-        let is_member = |group: &&GroupReport| group.standing != "removed";
-        let has_members = reports.iter().any(|report| report.groups.iter().any(|it| is_member(&it)));
+        let reports: Vec<_> = reports.iter().map(|report| Diagnosis::of_sentences(program, report)).collect();
+        Self::of_nodes(program, &reports)
+    }
+
+    pub(crate) fn of_nodes(program: Program, reports: &[Diagnosis<'_>]) -> Self {
+        let has_members = reports.iter().any(|report| report.groups.iter().any(is_member));
         if let Some(removed) = reports.first().filter(|it| !has_members && !it.groups.is_empty()) {
             let text = format!(
                 "node {} was removed from the cluster, and can be shut down; ask a member",
@@ -64,11 +50,7 @@ impl Verdict {
             );
             return Self { health: Health::Warning, text };
         }
-        for report in reports {
-            for group in report.groups.iter().filter(is_member) {
-                groups.entry(group.group).or_default().push((report.node_id, group));
-            }
-        }
+        let groups = replicas_by_group(reports);
         let voters: Vec<_> = groups.values().filter_map(|replicas| Voters::of(reports, replicas)).collect();
         // The cluster tolerates no more failures than any of its groups.
         let spare = voters.iter().map(Voters::spare).min().unwrap_or_default();
@@ -77,22 +59,23 @@ impl Verdict {
         if let Some(text) = groups.values().find_map(|replicas| lost_majority(program, reports, replicas)) {
             return Self { health: Health::Down, text };
         }
-        let alarms = || reports.iter().flat_map(|it| it.alarms.iter().map(|alarm| (it.node_id, alarm)));
-        let poison = alarms().find(|(_, alarm)| alarm.ends_with(&skip_advice(program)));
-        let tls_fault = [REJECTED_BY_PEERS, HANDSHAKE_FAILS]
-            .into_iter()
-            .find_map(|start| alarms().find(|(_, alarm)| alarm.starts_with(start)));
-        let lost = alarms()
-            .find(|(_, alarm)| alarm.ends_with(NO_MAJORITY))
-            .map(|(_, it)| (Health::Down, it.clone()));
-        let disputed = alarms().find(|(_, alarm)| alarm.contains(DISPUTED)).map(|_| {
+        let first = |kind| {
+            reports
+                .iter()
+                .find_map(|it| Some((it.node_id, sentences::write(program, it.alarms_of(kind).next()?))))
+        };
+        let any = reports.iter().find_map(|it| Some((it.node_id, it.alarms.first()?)));
+        let poison = first(AlarmKind::PoisonCommand);
+        let tls_fault = first(AlarmKind::CertificateRejected).or_else(|| first(AlarmKind::HandshakeFails));
+        let lost = first(AlarmKind::NoMajority).map(|(_, sentence)| (Health::Down, sentence));
+        let disputed = first(AlarmKind::StateDisputed).map(|_| {
             let advice = format!(
                 "see where with '{program} member diff', and choose a state with '{program} member adopt ID'"
             );
             (Health::Down, format!("the replicas differ, and keep serving: {advice}"))
         });
         let worst = disputed.into_iter().chain(lost).chain(worst).max_by_key(|(health, _)| *health);
-        let (health, text) = match (worst, alarms().next(), poison) {
+        let (health, text) = match (worst, any, poison) {
             (None, ..) => (Health::Down, "no node answers: start the nodes, or check --endpoints".into()),
             (Some((Health::Good, text)), Some((node, alarm)), _) => {
                 (Health::Warning, format!("{text}; but node {node}: {alarm}"))
@@ -109,23 +92,43 @@ impl Verdict {
         };
         Self { health, text }
     }
+}
 
-    /// A node's note, without the advice to rebuild a quarantined node if that cannot help.
-    pub(crate) fn shorten<'a>(&self, note: &'a str) -> &'a str {
-        let parts =
-            note.split_once("; do not delete its files").filter(|_| self.text.starts_with(MAJORITY_LOST));
-        parts.map_or(note, |(cause, _)| cause)
+/// A replica that was removed has an outdated view.
+fn is_member(group: &GroupReport) -> bool {
+    group.standing != "removed"
+}
+
+/// For each group, the ID and the report of each member that answers.
+fn replicas_by_group<'a>(reports: &'a [Diagnosis<'_>]) -> BTreeMap<u32, Vec<(u64, &'a GroupReport)>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for report in reports {
+        for group in report.groups.iter().filter(|it| is_member(it)) {
+            groups.entry(group.group).or_default().push((report.node_id, group));
+        }
     }
+    groups
+}
+
+fn condition(reports: &[Diagnosis<'_>], node: u64, group: &GroupReport) -> Condition {
+    reports.iter().find(|it| it.node_id == node).map_or(Condition::Serving, |it| it.condition(group))
+}
+
+/// Whether rebuilding a quarantined node cannot help.
+pub(crate) fn is_majority_lost(program: Program, reports: &[Diagnosis<'_>]) -> bool {
+    replicas_by_group(reports).values().any(|replicas| lost_majority(program, reports, replicas).is_some())
 }
 
 /// What to do if too many of a group's voters need a majority to get their votes back.
-fn lost_majority(program: Program, reports: &[&Report], replicas: &[(u64, &GroupReport)]) -> Option<String> {
+fn lost_majority(
+    program: Program,
+    reports: &[Diagnosis<'_>],
+    replicas: &[(u64, &GroupReport)],
+) -> Option<String> {
     let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
-    let halted = format!("group {} has halted", newest.group);
     let has_lost_vote = |node: u64, group: &GroupReport| {
-        let mut alarms = reports.iter().filter(|it| it.node_id == node).flat_map(|it| &it.alarms);
         (group.standing == "not admitted" && group.membership_version == newest.membership_version)
-            || alarms.any(|alarm| alarm.starts_with(&halted) && alarm.ends_with(EXPORT_ADVICE))
+            || condition(reports, node, group) == Condition::Quarantined
     };
     let voters = newest.members.iter().filter(|member| member.votes()).map(|member| member.id);
     let (lost, others): (Vec<u64>, Vec<u64>) = voters
@@ -136,8 +139,8 @@ fn lost_majority(program: Program, reports: &[&Report], replicas: &[(u64, &Group
     let (ahead, _) =
         replicas.iter().max_by_key(|(node, it)| (it.chosen, it.last_slot, !lost.contains(node)))?;
     Some(format!(
-        "{MAJORITY_LOST} in group {}, because of the quarantine or the new disk of {}: stop all nodes, and keep their \
-         data. Of those that answer, node {ahead} is furthest ahead; there, run '{program} {EXPORT_ADVICE}' (if \
+        "no majority can return in group {}, because of the quarantine or the new disk of {}: stop all nodes, and keep their \
+         data. Of those that answer, node {ahead} is furthest ahead; there, run '{program} {EXPORT}' (if \
          sharded, with the directories of all nodes). Then start all nodes on empty directories with --restore FILE",
         newest.group,
         list(&lost, "and")
@@ -148,6 +151,8 @@ fn lost_majority(program: Program, reports: &[&Report], replicas: &[(u64, &Group
 struct Voters<'a> {
     /// Each answering node's ID and report.
     replicas: &'a [(u64, &'a GroupReport)],
+    /// The condition of each of them.
+    conditions: BTreeMap<u64, Condition>,
     newest: &'a GroupReport,
     all: usize,
     down: Vec<u64>,
@@ -160,7 +165,7 @@ struct Voters<'a> {
 }
 
 impl<'a> Voters<'a> {
-    fn of(reports: &[&'a Report], replicas: &'a [(u64, &'a GroupReport)]) -> Option<Self> {
+    fn of(reports: &'a [Diagnosis<'a>], replicas: &'a [(u64, &'a GroupReport)]) -> Option<Self> {
         let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
         let voters: Vec<u64> = newest.members.iter().filter(|it| it.votes()).map(|it| it.id).collect();
         let is_witness = |node: u64| newest.members.iter().any(|it| it.id == node && it.is_witness());
@@ -193,11 +198,21 @@ impl<'a> Voters<'a> {
         let obstacles = replicas.iter().map(|(node, group)| Some((*node, obstacle(reports, *node, group)?)));
         let obstacles: Option<Vec<_>> = obstacles.collect();
         let unserved = obstacles.filter(|_| unreachable.is_empty()).and_then(|all| all.first().copied());
-        let alarm = format!("group {} {ON_STANDBY}", newest.group);
-        let in_sync =
-            reports.iter().filter(|it| voters.contains(&it.node_id) && !behind.contains(&it.node_id));
-        let standbys = in_sync.filter(|it| it.alarms.iter().any(|it| it.starts_with(&alarm))).count();
-        Some(Self { replicas, newest, standbys, all: voters.len(), down, unreachable, behind, unserved })
+        let conditions: BTreeMap<_, _> =
+            replicas.iter().map(|(node, group)| (*node, condition(reports, *node, group))).collect();
+        let in_sync = conditions.iter().filter(|(node, _)| voters.contains(node) && !behind.contains(node));
+        let standbys = in_sync.filter(|(_, it)| matches!(it, Condition::Standby { .. })).count();
+        Some(Self {
+            replicas,
+            conditions,
+            newest,
+            standbys,
+            all: voters.len(),
+            down,
+            unreachable,
+            behind,
+            unserved,
+        })
     }
 
     /// How many more of them may fail.
@@ -205,15 +220,21 @@ impl<'a> Voters<'a> {
         self.all.saturating_sub(self.down.len() + self.behind.len() + (self.all / 2).max(self.standbys) + 1)
     }
 
-    /// What to do about those that are down. One that answers is running, and has halted.
+    /// What to do about those that are down. One that answers is running, and its condition has the advice.
     fn remedy(&self, conjunction: &str) -> String {
-        let (halted, stopped): (Vec<u64>, Vec<u64>) =
-            self.down.iter().partition(|voter| self.replicas.iter().any(|(node, _)| node == *voter));
-        let steps = [("start", stopped), ("fix what has halted", halted)];
-        let needed = steps.iter().filter(|(_, nodes)| !nodes.is_empty());
-        let needed: Vec<_> =
-            needed.map(|(step, nodes)| format!("{step} {}", list(nodes, conjunction))).collect();
+        let mut steps = BTreeMap::<_, Vec<_>>::new();
+        for voter in &self.down {
+            steps.entry(self.advice(*voter)).or_default().push(*voter);
+        }
+        let describe = |(step, nodes): (Option<_>, Vec<_>)| {
+            format!("{} {}", step.unwrap_or("start"), list(&nodes, conjunction))
+        };
+        let needed: Vec<_> = steps.into_iter().map(describe).collect();
         needed.join(&format!(", {conjunction} "))
+    }
+
+    fn advice(&self, node: u64) -> Option<&'static str> {
+        self.conditions.get(&node)?.advice()
     }
 
     /// `spare` is that of the whole cluster.
@@ -267,7 +288,11 @@ impl<'a> Voters<'a> {
             (Health::Warning, format!("{status}, but clients cannot reach {nodes} from here: {advice}"))
         } else if let Some((node, group)) = replicas.iter().find(|(_, group)| !group.in_sync) {
             let why = group.out_of_sync.as_deref().unwrap_or("it is catching up");
-            (Health::Warning, format!("{status}, but node {node} is behind: {why}; meanwhile {tolerance}"))
+            let advice = self.advice(*node).map(|step| format!("; {step} node {node}")).unwrap_or_default();
+            (
+                Health::Warning,
+                format!("{status}, but node {node} is behind: {why}; meanwhile {tolerance}{advice}"),
+            )
         } else {
             (Health::Good, format!("{status}, {tolerance}"))
         }
@@ -275,9 +300,9 @@ impl<'a> Voters<'a> {
 }
 
 /// Why clients should not use this replica.
-fn obstacle<'a>(reports: &[&'a Report], node: u64, group: &'a GroupReport) -> Option<&'a str> {
+fn obstacle<'a>(reports: &'a [Diagnosis<'_>], node: u64, group: &'a GroupReport) -> Option<&'a str> {
     let report = reports.iter().find(|report| report.node_id == node)?;
-    let of_node = report.alarms.iter().find_map(|alarm| alarm.strip_prefix(NOT_READY));
+    let of_node = report.alarms_of(AlarmKind::NotReady).next().map(|alarm| &*alarm.text);
     group.out_of_sync.as_deref().or(of_node).or(report.stopping.then_some("it is shutting down"))
 }
 
@@ -296,13 +321,16 @@ fn list(nodes: &[u64], conjunction: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::report::{AlarmReport, FullReport};
 
-    fn report(node: u64, voters: u64, leader: Option<u64>) -> Report {
+    const PROGRAM: Program = Program::new("test");
+
+    fn report(node: u64, voters: u64, leader: Option<u64>) -> FullReport {
         let member = |id| serde_json::json!({"id": id, "address": "", "role": "voter", "matched": null, "alive": null});
         let members: Vec<_> = (1..=voters).map(member).collect();
         serde_json::from_value(serde_json::json!({
             "node_id": node, "cluster_id": "c", "version": "", "storage": "wal", "uptime_seconds": 1, "ready": true,
-            "alarms": [], "groups": [{
+            "alarms": [], "alarm_details": [], "groups": [{
                 "group": 0, "is_leader": leader == Some(node), "leader": leader, "ballot": {"round": 1, "node": 1},
                 "in_sync": true, "chosen": 1, "applied": 1, "first_slot": 1, "last_slot": 1, "digest": null,
                 "membership_version": 1, "members": members,
@@ -311,101 +339,160 @@ mod tests {
         .unwrap()
     }
 
+    fn three(leader: Option<u64>) -> Vec<FullReport> {
+        (1..=3).map(|node| report(node, 3, leader)).collect()
+    }
+
+    /// Returns the alarm's sentence.
+    fn raise(full: &mut FullReport, kind: AlarmKind) -> String {
+        let group = (kind <= AlarmKind::IdempotencyKeys).then_some(0);
+        let alarm =
+            AlarmReport { kind: kind.name().into(), group, peer: None, text: "it is reworded".into() };
+        let sentence = sentences::write(PROGRAM, &alarm);
+        full.report.alarms.push(sentence.clone());
+        full.alarm_details.get_or_insert_default().push(alarm);
+        sentence
+    }
+
+    fn enter(full: &mut FullReport, condition: Condition, kind: AlarmKind) {
+        raise(full, kind);
+        full.conditions.insert("0".into(), serde_json::json!(condition));
+        full.report.groups[0].halted = !condition.is_running() || condition == Condition::Paused;
+        full.report.groups[0].in_sync = condition.may_be_ready();
+    }
+
+    fn diagnose(all: &[FullReport]) -> Vec<Diagnosis<'_>> {
+        all.iter().map(|it| Diagnosis::of(PROGRAM, it)).collect()
+    }
+
+    fn by_sentences(all: &[FullReport]) -> Verdict {
+        Verdict::of(PROGRAM, &all.iter().map(|it| &it.report).collect::<Vec<_>>())
+    }
+
+    /// The types and the sentences, which are all that an older node reports, must give the same verdict.
     #[track_caller]
-    fn check(reports: &[Report], health: Health, start: &str) {
-        let verdict = Verdict::of(Program::new("test"), &reports.iter().collect::<Vec<_>>());
+    fn check(all: &[FullReport], health: Health, start: &str) -> String {
+        let verdict = Verdict::of_nodes(PROGRAM, &diagnose(all));
         assert!(verdict.health == health && verdict.text.starts_with(start), "{verdict:?}");
+        assert_eq!(by_sentences(all), verdict);
+        verdict.text
+    }
+
+    #[test]
+    fn only_a_dispute_and_a_lost_majority_take_a_working_cluster_down() {
+        for &kind in AlarmKind::ALL {
+            let mut all = three(Some(1));
+            raise(&mut all[1], kind);
+            let is_down = matches!(kind, AlarmKind::StateDisputed | AlarmKind::NoMajority);
+            check(&all, if is_down { Health::Down } else { Health::Warning }, "");
+        }
+    }
+
+    #[test]
+    fn the_kinds_and_conditions_of_a_later_release_are_tolerated() {
+        let mut all = three(Some(1));
+        let alarm = AlarmReport { kind: "later".into(), group: None, peer: None, text: "new".into() };
+        all[1].alarm_details = Some(vec![alarm]);
+        all[1].report.alarms.push("new".into());
+        all[1].conditions.insert("0".into(), serde_json::json!({"name": "later"}));
+        let read: Vec<FullReport> = serde_json::from_value(serde_json::json!(all)).unwrap();
+        check(&read, Health::Warning, "3 of 3 voters are up, 1 failure is tolerated; but node 2: new");
     }
 
     #[test]
     fn no_failure_is_tolerated_while_all_voters_but_one_are_on_standby() {
-        let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(3))).collect();
+        let mut all = three(Some(3));
         for (node, tolerance) in ["1 failure", "no failure"].into_iter().enumerate() {
-            all[node].alarms.push(format!("group 0 {ON_STANDBY}why"));
+            enter(&mut all[node], Condition::Standby { awaits_upgrade: true }, AlarmKind::Standby);
             check(&all, Health::Warning, &format!("3 of 3 voters are up, {tolerance}"));
         }
     }
 
     #[test]
     fn quarantined_and_emptied_voters_cannot_form_a_majority() {
-        let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, None)).collect();
-        let alarm = format!(
-            "group 0 has halted: {}. {EXPORT_ADVICE}",
-            paxos::Quarantine::Diverged { slot: paxos::Slot(1) }
-        );
-        all[0].alarms.push(alarm.clone());
-        let verdict = |all: &[Report]| Verdict::of(Program::new("test"), &all.iter().collect::<Vec<_>>());
-        assert!(verdict(&all).shorten(&alarm).contains("start it empty"));
-        all[2].groups[0].standing = "not admitted".into();
-        check(
-            &all,
-            Health::Down,
-            "no majority can return in group 0, because of the quarantine or the new disk of nodes 1 and 3",
-        );
-        assert!(verdict(&all).text.contains("node 2 is furthest ahead"));
-        assert!(!verdict(&all).shorten(&alarm).contains("start it empty"));
+        let mut all = three(None);
+        let is_lost = |all: &[FullReport]| is_majority_lost(PROGRAM, &diagnose(all));
+        enter(&mut all[0], Condition::Quarantined, AlarmKind::Quarantined);
+        assert!(!is_lost(&all));
+        all[2].report.groups[0].standing = "not admitted".into();
+        let lost =
+            "no majority can return in group 0, because of the quarantine or the new disk of nodes 1 and 3";
+        assert!(check(&all, Health::Down, lost).contains("node 2 is furthest ahead"));
+        assert!(is_lost(&all));
     }
 
     #[test]
     fn the_cluster_tolerates_no_more_failures_than_its_weakest_group() {
-        let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(1))).collect();
+        let mut all = three(Some(1));
         for (node, own) in (1..=2).zip(&mut all) {
-            own.groups[0].group = 1;
-            own.groups.extend(report(node, 2, Some(1)).groups);
+            own.report.groups[0].group = 1;
+            own.report.groups.extend(report(node, 2, Some(1)).report.groups);
         }
-        all[2].groups[0].group = 1;
+        all[2].report.groups[0].group = 1;
         check(&all, Health::Good, "2 of 2 voters are up, no failure is tolerated");
     }
 
     #[test]
     fn a_group_that_no_node_is_ready_to_serve_is_down() {
-        let obstacles: [fn(&mut Report); 3] = [
-            |it| it.alarms.push(format!("{NOT_READY}it is restoring")),
-            |it| it.groups[0].out_of_sync = Some("it is behind".into()),
-            |it| it.stopping = true,
+        let obstacles: [fn(&mut FullReport); 3] = [
+            |it| _ = raise(it, AlarmKind::NotReady),
+            |it| it.report.groups[0].out_of_sync = Some("it is behind".into()),
+            |it| it.report.stopping = true,
         ];
         for obstacle in obstacles {
-            let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(1))).collect();
+            let mut all = three(Some(1));
             all[..2].iter_mut().for_each(obstacle);
-            assert_ne!(Verdict::of(Program::new("test"), &Vec::from_iter(&all)).health, Health::Down);
+            assert_ne!(by_sentences(&all).health, Health::Down);
             obstacle(&mut all[2]);
             check(
                 &all,
                 Health::Down,
                 "3 of 3 voters are up, but no node is ready to serve group 0; node 1: it is",
             );
-            all[0].groups[0].members[2].alive = Some(true);
+            all[0].report.groups[0].members[2].alive = Some(true);
             check(&all[..2], Health::Warning, "3 of 3 voters are up, but clients cannot reach node 3");
         }
     }
 
     #[test]
     fn a_verdict_names_the_tls_fault_that_cuts_nodes_off() {
-        for leader in [None, Some(1)] {
-            let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, leader)).collect();
-            all[2].groups[0].in_sync = false;
-            for (node, alarm) in [(1, format!("{HANDSHAKE_FAILS}3")), (3, format!("{REJECTED_BY_PEERS}why"))]
-            {
-                all[node - 1].alarms = vec!["another alarm".into(), alarm.clone()];
-                let verdict = Verdict::of(Program::new("test"), &Vec::from_iter(&all));
-                assert!(verdict.text.ends_with(&format!("; on node {node}, {alarm}")), "{verdict:?}");
+        for (leader, health) in [(None, Health::Down), (Some(1), Health::Warning)] {
+            let mut all = three(leader);
+            all[2].report.groups[0].in_sync = false;
+            for (node, kind) in [(1, AlarmKind::HandshakeFails), (3, AlarmKind::CertificateRejected)] {
+                raise(&mut all[node - 1], AlarmKind::Application);
+                let alarm = raise(&mut all[node - 1], kind);
+                let text = check(&all, health, "");
+                assert!(text.ends_with(&format!("; on node {node}, {alarm}")), "{text}");
             }
         }
     }
 
     #[test]
-    fn a_halted_node_needs_a_fix_instead_of_a_start() {
-        let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(1))).collect();
-        all[1].groups[0].halted = true;
-        let degraded = "degraded, 2 of 3 voters are up and one more failure stops writes";
-        check(&all, Health::Warning, &format!("{degraded}: fix what has halted node 2"));
-        let down = "1 of 3 voters is up, 2 are needed: start node 3, or fix what has halted node 2;";
-        check(&all[..2], Health::Down, down);
+    fn the_advice_for_a_node_that_answers_follows_from_its_condition() {
+        for (condition, kind, advice) in [
+            (Condition::Waiting, AlarmKind::Waiting, "check the disk of node 2"),
+            (Condition::Paused, AlarmKind::Paused, "skip the command that has paused node 2"),
+            (Condition::Halted { awaits_operator: false }, AlarmKind::Halted, "fix what has halted node 2"),
+            (Condition::Quarantined, AlarmKind::Quarantined, "end the quarantine of node 2"),
+        ] {
+            let mut all = three(Some(1));
+            enter(&mut all[1], condition, kind);
+            let text = check(&all, Health::Warning, "");
+            assert!(text.ends_with(advice), "{text}");
+            if condition != Condition::Waiting {
+                check(
+                    &all[..2],
+                    Health::Down,
+                    &format!("1 of 3 voters is up, 2 are needed: start node 3, or {advice};"),
+                );
+            }
+        }
     }
 
     #[test]
     fn a_verdict_gives_the_state_and_what_to_do() {
-        let all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(1))).collect();
+        let mut all = three(Some(1));
         let degraded = "degraded, 2 of 3 voters are up and one more failure stops writes: start node 3";
         check(&all, Health::Good, "3 of 3 voters are up, 1 failure is tolerated");
         check(&all[..2], Health::Warning, degraded);
@@ -414,26 +501,25 @@ mod tests {
         check(&[report(1, 1, None)], Health::Down, "group 0 has no leader");
         check(&[report(1, 1, Some(1))], Health::Good, "1 of 1 voters is up, no failure is tolerated");
 
-        let mut only = [all[0].clone()];
-        only[0].groups[0].members[1].alive = Some(true);
+        let mut only = [report(1, 3, Some(1))];
+        only[0].report.groups[0].members[1].alive = Some(true);
         check(&only, Health::Warning, degraded);
-        only[0].groups[0].members[2].alive = Some(true);
+        only[0].report.groups[0].members[2].alive = Some(true);
         check(&only, Health::Warning, "3 of 3 voters are up, but clients cannot reach nodes 2 and 3");
 
-        let mut changed = all;
-        changed[1].alarms.push("full".into());
-        check(&changed, Health::Warning, "3 of 3 voters are up, 1 failure is tolerated; but node 2: full");
-        changed[2].groups[0].in_sync = false;
-        changed[2].groups[0].out_of_sync = Some("slow".into());
+        all[1].report.alarms.push("full".into());
+        check(&all, Health::Warning, "3 of 3 voters are up, 1 failure is tolerated; but node 2: full");
+        all[2].report.groups[0].in_sync = false;
+        all[2].report.groups[0].out_of_sync = Some("slow".into());
         check(
-            &changed,
+            &all,
             Health::Warning,
             "3 of 3 voters are up, but node 3 is behind: slow; meanwhile no failure is",
         );
 
-        let mut four: Vec<Report> = (1..=4).map(|node| report(node, 5, Some(1))).collect();
+        let mut four: Vec<_> = (1..=4).map(|node| report(node, 5, Some(1))).collect();
         check(&four, Health::Warning, "degraded, 4 of 5 voters are up and 1 failure is tolerated");
-        four[3].groups[0].in_sync = false;
+        four[3].report.groups[0].in_sync = false;
         let stops = "degraded, 4 of 5 voters are up and one more failure stops writes: start node 5, and wait for node 4";
         check(&four, Health::Warning, stops);
     }

@@ -7,26 +7,26 @@ use std::{
     time::Duration,
 };
 
-use paxos::{Group, Node, NodeId, storage::Owner};
+use paxos::{Group, Node, NodeId, alarm::AlarmKind, node::Condition, storage::Owner};
 use paxos_transports::tcp::Security;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::{
+    alarms,
     context::{Context, View},
-    health::NOT_READY,
     http::Http,
     placement_report::PlacementReport,
+    protocol::Protocol as _,
     report::{FullReport, GroupReport, Report},
     request::{Request, RequestError},
-    status::{groups_and_alarms, handover_report},
-    warnings::{identity_warnings, link_alarms},
+    sentences,
+    status::{self, handover_report},
 };
 use crate::{
     error::StartError,
     failure::Failure,
     manifest::Manifest,
-    net::Certificates,
     node_context::{NodeContext, Sharding, Stop},
     platform::{Prober, System},
     program::Program,
@@ -34,7 +34,7 @@ use crate::{
     state::{Event, InSync, Stage},
 };
 
-const WARNING_INTERVAL: Duration = Duration::from_millis(500);
+const ALARM_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Executes administrative requests, and reports the status of a running node. Clones share their state.
 #[derive(Clone)]
@@ -78,17 +78,12 @@ impl LocalNode {
     pub async fn status(&self, view: &dyn View) -> FullReport {
         let node = &*self.context;
         let context = self.request_context(view);
-        let (groups, mut alarms) = groups_and_alarms(&context).await;
-        alarms.extend(node.certificates.iter().flat_map(Certificates::alarms));
-        // The first alarm is the headline, and a TLS fault is more specific than the broken link that it causes.
-        alarms.extend(link_alarms(&context));
-        alarms.extend(node.archiver.get().and_then(|archiver| archiver.alarm()));
-        let obstacle = self.obstacle(view);
+        let groups = status::groups(&context).await;
+        alarms::update(node, &context, self.obstacle(view));
+        let alarms = alarms::list(&context);
         let stopping = self.is_stopping();
         let seen = node.observations.borrow().clone();
         let ready = node.state.get().is_ready(in_sync(view, &groups));
-        alarms.extend(self.restart_alarm());
-        alarms.extend(obstacle);
         let report = Report {
             node_id: node.owner.node.0,
             cluster_id: node.cluster.clone(),
@@ -100,7 +95,7 @@ impl LocalNode {
             ready,
             groups,
             stopping,
-            alarms,
+            alarms: alarms.iter().map(|alarm| sentences::write(node.program, alarm)).collect(),
             resp: node.endpoint.clone(),
             http: node.endpoint.clone(),
             clients: node.connections.load(Relaxed),
@@ -110,8 +105,14 @@ impl LocalNode {
             leader_changes: seen.leader_changes.into(),
         };
         let maintenance = node.consensus.upgrade().into_iter().flat_map(|it| it.maintenance());
+        let conditions = context.groups.iter().map(|group| (group.id(), group.condition()));
+        let conditions = conditions.filter(|(_, condition)| *condition != Condition::Serving);
         FullReport {
             report,
+            alarm_details: Some(alarms),
+            conditions: conditions
+                .map(|(id, condition)| (id.to_string(), serde_json::json!(condition)))
+                .collect(),
             identity: context.groups.first().and_then(|first| Some(first.identity()?.to_string())),
             has_rival: node
                 .consensus
@@ -153,18 +154,19 @@ impl LocalNode {
         let _ = self.context.stop.set(why);
     }
 
-    /// Logs each warning about the identity of a node when it appears, as a [`Server`](crate::Server) does by itself.
-    /// Never returns.
+    /// Raises or ends an alarm of the whole node; see [`Alarms::set`](paxos::alarm::Alarms::set).
+    pub fn set_alarm(&self, kind: AlarmKind, text: Option<String>) {
+        if let Some(node) = self.context.consensus.upgrade() {
+            node.alarms().set(kind, text);
+        }
+    }
+
+    /// Keeps the server's own alarms up to date, as a [`Server`](crate::Server) does by itself. Never returns.
     #[doc(hidden)]
     pub async fn log_warnings(&self, view: &dyn View) {
-        let mut logged = Vec::new();
         loop {
-            let warnings = identity_warnings(&self.request_context(view));
-            for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
-                tracing::warn!("{warning}");
-            }
-            logged = warnings;
-            sleep(WARNING_INTERVAL).await;
+            alarms::update(&self.context, &self.request_context(view), self.obstacle(view));
+            sleep(ALARM_INTERVAL).await;
         }
     }
 
@@ -186,6 +188,16 @@ impl LocalNode {
         own.or_else(|| Some(self.context.observations.borrow().endpoints.get(&node)?.1.clone()))
     }
 
+    pub(crate) async fn status_over_http(
+        &self,
+        other: NodeId,
+        timeout: Duration,
+    ) -> Result<FullReport, String> {
+        let known = self.http.as_deref().zip(self.endpoint(other));
+        let (http, endpoint) = known.ok_or("it has not answered since this node started")?;
+        http.status(&endpoint, timeout).await.map_err(|error| error.to_string())
+    }
+
     /// Whether clients should be sent to this node, whose status is `report`.
     pub(crate) fn takes_traffic(&self, view: &dyn View, report: &Report) -> bool {
         !report.stopping
@@ -201,16 +213,8 @@ impl LocalNode {
         self.context.manifest.as_ref().map_or(Ok(()), |file| file.update(change))
     }
 
-    fn restart_alarm(&self) -> Option<String> {
-        let scrubbed = || self.context.consensus.upgrade()?.restart_obstacles().into_iter().next();
-        let why = self.context.directory_fault.borrow().clone().or_else(scrubbed)?;
-        Some(format!(
-            "it could not restart from its files: {why}. If this lasts, save a backup, then rebuild the node"
-        ))
-    }
-
     /// Why the node is not ready, apart from the state of its replicas.
-    pub(crate) fn obstacle(&self, view: &dyn View) -> Option<String> {
+    fn obstacle(&self, view: &dyn View) -> Option<String> {
         let state = self.context.state.get();
         let program = self.context.program;
         let has_halted = || view.groups().first().is_some_and(|group| group.halted().is_some());
@@ -227,7 +231,7 @@ impl LocalNode {
             }
             Stage::Joining { unlinked: None } | Stage::Serving => return view.obstacle(),
         };
-        Some(format!("{NOT_READY}{why}"))
+        Some(why)
     }
 
     fn request_context<'a>(&'a self, view: &'a dyn View) -> Context<'a> {

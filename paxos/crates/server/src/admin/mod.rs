@@ -4,9 +4,11 @@
 //! [`Protocol`] for the client, and passes each [`Request`] that it receives to [`LocalNode`].
 
 mod address_check;
+mod alarms;
 pub(crate) mod client;
 pub(crate) mod commands;
 mod context;
+mod diagnosis;
 mod drain;
 mod execution;
 mod failover;
@@ -24,9 +26,9 @@ mod protocol;
 mod remote;
 mod report;
 mod request;
+pub(crate) mod sentences;
 pub(crate) mod skipping;
 mod status;
-mod warnings;
 pub(crate) mod witnesses;
 
 pub use self::{
@@ -41,12 +43,14 @@ pub use self::{
     report::{BallotReport, FetchReport, FullReport, GroupReport, HashReport, MemberReport, Report},
     request::{Action, PlacementChange, Request, RequestError},
 };
+pub(crate) use self::{
+    diagnosis::Diagnosis, health::is_majority_lost, http::Http, outcome::Listing, protocol::from_json,
+};
 #[doc(hidden)]
 pub use self::{
     failover::{CONNECT_TIMEOUT, Effect, with_failover},
     health::{Health, Verdict},
 };
-pub(crate) use self::{http::Http, outcome::Listing, protocol::from_json};
 pub use crate::{
     backup::file::BackupHeader,
     node_context::{LeaderChange, Second, Stop},

@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 use super::context::Context;
 use crate::node_context::Sharding;
 
-/// The end of the alarm for a group that can be neither read nor written.
-pub(super) const NO_MAJORITY: &str = "start them, or recover the cluster";
-
 /// Where the groups of a cluster are.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -143,7 +140,7 @@ impl PlacementReport {
 }
 
 /// Names a group that has lost its majority. None of its own replicas may be left to report it.
-pub(super) fn alarms(local: &Context<'_>) -> Option<String> {
+pub(super) fn lost_majority(local: &Context<'_>) -> Option<String> {
     let map = local.sharding.as_ref().and_then(Sharding::map)?;
     let down: Vec<NodeId> =
         map.nodes.keys().copied().filter(|node| local.is_alive(*node) == Some(false)).collect();
@@ -157,5 +154,5 @@ pub(super) fn alarms(local: &Context<'_>) -> Option<String> {
         0 => String::new(),
         count => format!(" (nor do {count} other groups)"),
     };
-    Some(format!("group {group} has no majority{others}, because nodes {nodes} are down: {NO_MAJORITY}"))
+    Some(format!("group {group} has no majority{others}, because nodes {nodes} are down"))
 }

@@ -42,7 +42,9 @@ pub struct SuspectReport {
 pub(super) fn report(local: &Context<'_>, replica: &Group) -> Option<PoisonReport> {
     let Poison { state, slot, suspects, description, .. } = replica.poison().borrow().clone()?;
     let state = match state {
-        PoisonState::Stalled | PoisonState::Waiting => "stalled",
+        // No command is at fault.
+        PoisonState::Waiting => return None,
+        PoisonState::Stalled => "stalled",
         PoisonState::Paused => "paused",
         _ => "failed",
     };

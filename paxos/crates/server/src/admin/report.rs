@@ -1,5 +1,8 @@
 //! The JSON status of a node, as returned by `/status`. Field names are a stable interface.
 
+use std::collections::BTreeMap;
+
+use paxos::alarm::{Alarm, AlarmKind};
 use serde::{Deserialize, Serialize};
 
 use super::placement_report::PlacementReport;
@@ -16,6 +19,12 @@ pub struct FullReport {
     /// The fields that every release has.
     #[serde(flatten)]
     pub report: Report,
+    /// The alarms with their kinds. Releases up to 0.2.5 omit it, and have only the [`sentences`](super::sentences).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) alarm_details: Option<Vec<AlarmReport>>,
+    /// The [`Condition`](paxos::node::Condition) of each replica that does not serve, by group. A later release may have more.
+    #[serde(default)]
+    pub(crate) conditions: BTreeMap<String, serde_json::Value>,
     /// The identity of the cluster's bootstrap, once the node knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) identity: Option<String>,
@@ -30,7 +39,7 @@ pub struct FullReport {
     pub(crate) automatic_membership: Vec<String>,
     /// The seconds of maintenance that are left, by node ID. Releases before 0.2.3 omit it.
     #[serde(default)]
-    pub(crate) maintenance: Option<std::collections::BTreeMap<String, u64>>,
+    pub(crate) maintenance: Option<BTreeMap<String, u64>>,
     /// Present with `--archive`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) archive: Option<ArchiveReport>,
@@ -40,6 +49,54 @@ pub struct FullReport {
     /// The application's own fields, which a client ignores.
     #[serde(flatten, skip_deserializing)]
     pub extra: serde_json::Map<String, serde_json::Value>,
+}
+
+impl FullReport {
+    /// For a node that reports nothing else.
+    pub(crate) fn of(report: Report) -> Self {
+        Self {
+            report,
+            alarm_details: None,
+            conditions: BTreeMap::new(),
+            identity: None,
+            has_rival: false,
+            handovers: Vec::new(),
+            automatic_membership: Vec::new(),
+            maintenance: None,
+            archive: None,
+            placement: None,
+            extra: serde_json::Map::new(),
+        }
+    }
+}
+
+/// An [`Alarm`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AlarmReport {
+    /// A name, because a later release may have more kinds.
+    pub kind: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<u64>,
+    pub text: String,
+}
+
+impl AlarmReport {
+    pub(crate) fn kind(&self) -> Option<AlarmKind> {
+        AlarmKind::from_name(&self.kind)
+    }
+
+    /// The words that the text continues.
+    pub(crate) fn subject(&self) -> String {
+        self.group.map(|group| format!("group {group} ")).unwrap_or_default()
+    }
+}
+
+impl From<Alarm> for AlarmReport {
+    fn from(Alarm { kind, group, peer, text, .. }: Alarm) -> Self {
+        Self { kind: kind.name().into(), group: group.map(|it| it.0), peer: peer.map(|it| it.0), text }
+    }
 }
 
 /// A completed leadership transfer.
@@ -80,7 +137,7 @@ pub struct Report {
     /// Whether the node is shutting down.
     #[serde(default)]
     pub stopping: bool,
-    /// Problems that need an operator's attention.
+    /// Problems that need an operator's attention, as sentences. Their wording may change.
     pub alarms: Vec<String>,
     /// The address that the command line connects to: for `kvstore`, that of Redis clients.
     #[serde(default)]

@@ -1,49 +1,29 @@
 //! Collects the parts of a node's report that concern replication.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use paxos::{
     Group, Member, Role,
     core::{Standing, Status},
-    node::{GroupStatus, Obstacle, PoisonState},
+    node::{Condition, GroupStatus, Obstacle, PoisonState},
 };
 
 use super::{
     context::Context,
-    health::{DISPUTED, EXPORT_ADVICE, ON_STANDBY, skip_advice},
-    placement_report,
     report::{BallotReport, FetchReport, GroupReport, HandoverReport, HashReport, MemberReport},
-    warnings::identity_warnings,
-    witnesses,
 };
 use crate::program::Program;
 
 /// A replica with more unapplied slots than this is not ready.
 const MAX_READY_LAG_SLOTS: u64 = 1024;
-/// How long a repair remains an alarm.
-const REPAIR_SHOWN: Duration = Duration::from_hours(1);
 
-/// The report of each group, and the node's alarms. It does not wait for a state machine that is running a long
-/// command.
-pub(crate) async fn groups_and_alarms(local: &Context<'_>) -> (Vec<GroupReport>, Vec<String>) {
-    let mut groups = Vec::new();
-    let mut alarms = Vec::new();
+/// The report of each group. It does not wait for a state machine that is running a long command.
+pub(crate) async fn groups(local: &Context<'_>) -> Vec<GroupReport> {
     let statuses = if local.view.has_incremental_digest() {
         join_all(local.groups.iter().map(Group::status)).await
     } else {
         join_all(local.groups.iter().map(status_with_compared_digest)).await
     };
-    for (replica, status) in local.groups.iter().zip(statuses) {
-        let prefixed = |alarm| format!("group {} {alarm}", replica.id());
-        alarms.extend(group_alarms(local.program, replica, &status).map(prefixed));
-        groups.push(group_report(local, replica, &status));
-    }
-    alarms.extend(placement_report::alarms(local));
-    alarms.extend(identity_warnings(local));
-    alarms.extend(local.consensus.upgrade().into_iter().flat_map(|node| node.clock().alarms()));
-    alarms.extend(witnesses::alarms(local));
-    (groups, alarms)
+    local.groups.iter().zip(statuses).map(|(replica, status)| group_report(local, replica, &status)).collect()
 }
 
 async fn status_with_compared_digest(replica: &Group) -> GroupStatus {
@@ -61,43 +41,6 @@ pub(crate) fn handover_report(replica: &Group) -> Option<HandoverReport> {
         reason: handover.reason.name().into(),
         description: handover.to_string(),
     })
-}
-
-/// The alarms of one group, each worded to follow the prefix "group N".
-fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl Iterator<Item = String> {
-    let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
-    let is_withheld = replica.withheld().is_some() || replica.standby().is_some();
-    let alarms = [
-        status.halted.as_ref().map(|why| match status.replica.quarantine {
-            Some(_) => format!("has halted: {why}. To export its data: {program} {EXPORT_ADVICE}"),
-            None => format!("has halted: {why}"),
-        }),
-        replica.poison().borrow().clone().map(|poison| match poison.state {
-            PoisonState::Stalled | PoisonState::Waiting => format!("is stalled: {}", poison.description),
-            _ => format!("cannot apply slot {}: {}", poison.slot, skip_advice(program)),
-        }),
-        replica.is_disk_stalled().then(|| "cannot write its log, because the disk hangs or is full".into()),
-        status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
-        replica.withheld().map(|why| format!("answers no clients, because {why}")).or_else(|| replica.standby().map(|why| format!("{ON_STANDBY}{why}"))),
-        replica.last_repair().filter(|(age, _)| *age < REPAIR_SHOWN).map(|(age, why)| {
-            format!("was repaired with a peer's state {} s ago; the cause was: {why}", age.as_secs())
-        }),
-        (replica.metrics().digest_mismatches.get() > 0 && !is_withheld).then(|| {
-            let is_disputed = replica.digest_comparison().borrow().as_ref().is_some_and(|it| it.is_disputed);
-            format!("has different data here than on another node{}; see '{program} member diff'", if is_disputed { DISPUTED } else { "" })
-        }),
-        (replica.metrics().uncovered_voters.get() > 0).then(|| "may no longer have all entries that a node with data has missed; do not stop another node until it has caught up".into()),
-        status.replica.membership.is_quorum(Member::is_witness).then(|| "has a majority of witnesses, so one lost disk can lose writes; add nodes with data".into()),
-        (lacks_snapshot && !is_withheld).then(|| "has lost its snapshots, and is fetching one from another node".into()),
-        (damaged > 0).then(|| format!("has {damaged} damaged entries in its log; they are being repaired if another node has a copy, and otherwise need a backup")),
-        undecided.map(|slot| {
-            format!(
-                "is stuck: too few voters have an intact record of slot {slot}; bring the other voters back with \
-                 their disks"
-            )
-        }),
-    ];
-    alarms.into_iter().flatten()
 }
 
 pub(super) fn members(local: &Context<'_>, replica: &Group, status: &Status) -> Vec<MemberReport> {
@@ -172,22 +115,25 @@ fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Opt
     // A few slots can take long to replay, and every read waits for them.
     let max_lag = if group.applied < replica.recovered_upto() { 0 } else { MAX_READY_LAG_SLOTS };
     let obstacle = replica.in_sync_at(group, max_lag).obstacle;
-    let stuck = replica.poison().borrow().as_ref().map(|poison| match poison.state {
-        PoisonState::Waiting => "it waits for its disk or a lock".into(),
-        _ => format!("it is stuck at slot {}: {}", poison.slot, skip_advice(local.program)),
-    });
-    obstacle
-        .map(|it| {
-            if it == Obstacle::LostState && replica.withheld().is_some() {
-                "its state awaits a repair".into()
-            } else if it == Obstacle::LostState && replica.standby().is_some() {
-                "it is on standby".into()
-            } else {
-                describe(local.program, &it)
-            }
-        })
-        .or(stuck)
-        .or_else(|| pending_admission(local, &group.replica))
+    let why = match (obstacle, replica.condition()) {
+        (None | Some(Obstacle::LostState), Condition::Withheld) => "its state awaits a repair",
+        (None | Some(Obstacle::LostState), Condition::Standby { awaits_upgrade: false }) => {
+            "it is on standby"
+        }
+        (Some(obstacle), _) => return Some(describe(local.program, &obstacle)),
+        (None, Condition::Waiting) => "it waits for its disk or a lock",
+        // The condition is newer than the status.
+        (None, condition) if !condition.may_be_ready() => "it has just stopped serving",
+        (None, _) => {
+            return stalled(local.program, replica).or_else(|| pending_admission(local, &group.replica));
+        }
+    };
+    Some(why.into())
+}
+
+fn stalled(program: Program, replica: &Group) -> Option<String> {
+    let slot = replica.poison().borrow().as_ref().filter(|it| it.state != PoisonState::Waiting)?.slot;
+    Some(format!("it is stuck at slot {slot}: see '{program} skip'"))
 }
 
 /// Why stopping another node is not safe yet, although this replica keeps up.

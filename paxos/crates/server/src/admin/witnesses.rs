@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use paxos::{Node, alarm::AlarmKind};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    context::Context,
-    report::{GroupReport, MemberReport, Report},
+    diagnosis::Diagnosis,
+    report::{GroupReport, MemberReport},
 };
 
 /// Fits an announcement even if every character needs an escape.
@@ -15,14 +16,14 @@ const MAX_CHARS: usize = 160;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Condition {
+pub(crate) enum Announcement {
     Good,
     Alarm(String),
     /// Why it could not stand in for a voter that fails.
     Behind(String),
 }
 
-impl Condition {
+impl Announcement {
     pub(crate) fn of(groups: &[GroupReport], alarms: &[String]) -> Self {
         let shorten = |text: &String| text.chars().take(MAX_CHARS).collect();
         let behind =
@@ -31,29 +32,35 @@ impl Condition {
     }
 }
 
-fn behind_prefix(node: u64) -> String {
-    format!("witness {node} is behind")
+/// Raises an alarm for each live witness that has a problem. Witnesses do not repeat each other's.
+pub(super) fn update_alarms(node: &Node) {
+    let mut behind = Vec::new();
+    let mut alarmed = Vec::new();
+    let has_data = !node.identity().storage.is_witness();
+    for witness in node.peers().into_iter().filter(|peer| has_data && peer.is_witness) {
+        let id = witness.node;
+        match witness.announced.map(|announced| serde_json::from_slice(&announced)) {
+            None | Some(Ok(Announcement::Good)) => {}
+            Some(Ok(Announcement::Alarm(alarm))) => alarmed.push((id, format!("witness {id}: {alarm}"))),
+            Some(Ok(Announcement::Behind(why))) => {
+                behind.push((id, format!("witness {id} is behind: {why}")));
+            }
+            Some(Err(_)) => behind.push((id, format!("witness {id} is behind: it is starting"))),
+        }
+    }
+    node.alarms().set_for_peers(AlarmKind::WitnessBehind, behind);
+    node.alarms().set_for_peers(AlarmKind::WitnessAlarm, alarmed);
 }
 
-/// An alarm for each live witness that has a problem. Witnesses do not repeat each other's.
-pub(super) fn alarms(local: &Context<'_>) -> impl Iterator<Item = String> {
-    let node = local.consensus.upgrade().filter(|node| !node.identity().storage.is_witness());
-    let witnesses = node.into_iter().flat_map(|node| node.peers()).filter(|peer| peer.is_witness);
-    witnesses.filter_map(|peer| match serde_json::from_slice(&peer.announced?) {
-        Ok(Condition::Good) => None,
-        Ok(Condition::Alarm(alarm)) => Some(format!("witness {}: {alarm}", peer.node)),
-        Ok(Condition::Behind(why)) => Some(format!("{}: {why}", behind_prefix(peer.node.0))),
-        Err(_) => Some(format!("{}: it is starting", behind_prefix(peer.node.0))),
-    })
-}
-
-pub(crate) fn is_behind(reports: &[&Report], witness: u64) -> bool {
-    let prefix = behind_prefix(witness);
-    reports.iter().flat_map(|report| &report.alarms).any(|alarm| alarm.starts_with(&prefix))
+pub(crate) fn is_behind(reports: &[Diagnosis<'_>], witness: u64) -> bool {
+    reports
+        .iter()
+        .flat_map(|it| it.alarms_of(AlarmKind::WitnessBehind))
+        .any(|alarm| alarm.peer == Some(witness))
 }
 
 /// Each witness's state, in the words of `status`.
-pub(crate) fn states(reports: &[&Report]) -> BTreeMap<u64, &'static str> {
+pub(crate) fn states(reports: &[Diagnosis<'_>]) -> BTreeMap<u64, &'static str> {
     let members = || {
         reports
             .iter()

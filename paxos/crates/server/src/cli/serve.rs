@@ -134,6 +134,17 @@ impl ProcessOptions {
     }
 }
 
+/// The node's state, for `systemctl status`.
+async fn describe(node: &Node<()>) -> &'static str {
+    if !node.is_alive() {
+        "a group has halted or is quarantined; see the log"
+    } else if node.is_ready().await {
+        "serving"
+    } else {
+        "waiting for a majority, or catching up"
+    }
+}
+
 async fn serve(
     program: Program,
     start: impl Future<Output = Result<Node<()>>>,
@@ -153,7 +164,7 @@ async fn serve(
     let stop = tokio::select! {
         why = stop_signal(&mut signals, &stdin_closed) => Stop::Requested(why),
         stop = node.stop_requested() => stop,
-        never = systemd::supervise(async || node.is_ready().await, || node.is_alive()) => match never {},
+        never = systemd::supervise(async || describe(&node).await, || node.feeds_watchdog()) => match never {},
     };
     if let Stop::Requested(why) = stop {
         tracing::info!(why, "stopping");

@@ -8,14 +8,15 @@ use std::{
     time::Duration,
 };
 
+use paxos::{alarm::AlarmKind, node::Condition};
 use serde_json::json;
 
 use super::options::{ClientOptions, OutputFormat};
 use crate::{
     admin::{
-        CallFailure, FailureKind, FullReport, GroupReport, Health, Protocol, Report, Verdict,
+        CallFailure, Diagnosis, FailureKind, FullReport, GroupReport, Health, Protocol, Report, Verdict,
         client::{Answer, Client, reports},
-        witnesses,
+        is_majority_lost, sentences, witnesses,
     },
     failure::{Exit, Failure, Result},
     program::Program,
@@ -74,16 +75,24 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     let node_columns = if is_short { titles.len() } else { titles.len() - 3 };
     let mut nodes = Table::new(&titles[..node_columns]);
     let mut notes = Vec::new();
+    let diagnoses = diagnose(program, answers);
+    let can_rebuild = !is_majority_lost(program, &diagnoses);
     for (endpoint, report) in answers {
         match report {
-            Ok(FullReport { report, .. }) => {
-                nodes.row(node_row(endpoint, report).into_iter().take(node_columns));
-                notes.extend(problems(report));
+            Ok(full) => {
+                nodes.row(node_row(endpoint, &full.report).into_iter().take(node_columns));
+                let diagnosis = Diagnosis::of(program, full);
+                let shown = if can_rebuild {
+                    full.report.clone()
+                } else {
+                    without_rebuild_advice(program, &diagnosis)
+                };
+                notes.extend(problems(&shown));
             }
             Err(error) => nodes.row([&member_at(answers, endpoint), endpoint, error_state(error)]),
         }
     }
-    for (node, state) in witnesses::states(&reports(answers).collect::<Vec<_>>()) {
+    for (node, state) in witnesses::states(&diagnoses) {
         nodes.row([&node.to_string(), "(witness)", state]);
     }
     if reports(answers).next().is_none() {
@@ -104,14 +113,33 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
         notes.extend(full.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
     }
     notes.extend(handovers(answers, wide).filter(|_| !is_short));
-    let verdict = Verdict::of(program, &reports(answers).collect::<Vec<_>>());
-    let notes: String =
-        notes.iter().flat_map(|note| wrap(verdict.shorten(note), WIDTH)).map(|line| line + "\n").collect();
+    let notes: String = notes.iter().flat_map(|note| wrap(note, WIDTH)).map(|line| line + "\n").collect();
     match (is_short, notes.is_empty()) {
         (true, true) => nodes.to_string(),
         (true, false) => format!("{nodes}\n{notes}"),
         (false, _) => format!("{nodes}\n{}{notes}", replicas(answers, wide)),
     }
+}
+
+fn diagnose(program: Program, answers: &[Answer]) -> Vec<Diagnosis<'_>> {
+    answers.iter().flat_map(|(_, answer)| answer).map(|full| Diagnosis::of(program, full)).collect()
+}
+
+/// Starting a quarantined node empty would only lose another copy, once no majority can return.
+fn without_rebuild_advice(program: Program, diagnosis: &Diagnosis<'_>) -> Report {
+    let mut report = Report::clone(diagnosis);
+    for group in report.groups.iter_mut().filter(|it| diagnosis.condition(it) == Condition::Quarantined) {
+        group.out_of_sync = Some("it is quarantined".into());
+    }
+    for alarm in diagnosis.alarms_of(AlarmKind::Quarantined) {
+        let sentence = sentences::write(program, alarm);
+        report
+            .alarms
+            .iter_mut()
+            .filter(|it| **it == sentence)
+            .for_each(|it| *it = alarm.subject() + &alarm.text);
+    }
+    report
 }
 
 /// The ID of the member that the other nodes know at `endpoint`, or `-`.
@@ -256,14 +284,15 @@ pub(super) async fn run(
     loop {
         let answers = client.ask_cluster().await;
         let failure = failure(&answers).or_else(|| second_cluster(&answers));
-        let verdict = Verdict::of(client.protocol.program(), &reports(&answers).collect::<Vec<_>>());
+        let program = client.protocol.program();
+        let verdict = Verdict::of_nodes(program, &diagnose(program, &answers));
         let text = match options.output {
             OutputFormat::Table => {
                 format!(
                     "{}{}\n\n{}",
                     scope(&answers).unwrap_or_default(),
                     wrap(failure.as_ref().unwrap_or(&verdict.text), WIDTH).join("\n"),
-                    tables(client.protocol.program(), &answers, wide)
+                    tables(program, &answers, wide)
                 )
             }
             OutputFormat::Json => format!("{}\n", answers.iter().map(to_json).collect::<serde_json::Value>()),

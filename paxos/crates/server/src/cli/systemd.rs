@@ -13,7 +13,10 @@ pub(super) fn notify(state: NotifyState<'_>) {
 /// Reports `READY` at once, then keeps reporting the node's state as `STATUS` and pinging the watchdog.
 ///
 /// `READY` must not wait for a majority: `systemctl start` would hang on the first node of a cluster.
-pub(super) async fn supervise(is_ready: impl AsyncFn() -> bool, is_alive: impl Fn() -> bool) -> Infallible {
+pub(super) async fn supervise(
+    describe: impl AsyncFn() -> &'static str,
+    is_alive: impl Fn() -> bool,
+) -> Infallible {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return std::future::pending().await;
     }
@@ -21,10 +24,9 @@ pub(super) async fn supervise(is_ready: impl AsyncFn() -> bool, is_alive: impl F
     let status = async {
         let mut reported = None;
         loop {
-            let is_ready = is_ready().await;
-            if reported.replace(is_ready) != Some(is_ready) {
-                let waiting = "waiting for a majority, or catching up";
-                notify(NotifyState::Status(if is_ready { "serving" } else { waiting }));
+            let status = describe().await;
+            if reported.replace(status) != Some(status) {
+                notify(NotifyState::Status(status));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -14,7 +14,7 @@ use super::{
     setup::Setup,
 };
 use crate::{
-    admin::{FullReport, GroupReport, LocalNode, MemberReport, Protocol, Report, witnesses},
+    admin::{Diagnosis, FullReport, GroupReport, LocalNode, MemberReport, Protocol, witnesses},
     error::StartError,
     manifest::Manifest,
     state_file,
@@ -121,7 +121,8 @@ async fn ask_peers(
 /// Whether the other members say that each group of this node has a majority in sync without it. A node that is
 /// quarantined itself is not ready, so two of them never count on each other.
 fn is_dispensable(setup: &Setup, own: &[Group], peers: &[FullReport]) -> bool {
-    let ready: Vec<&Report> = peers.iter().map(|full| &full.report).filter(|report| report.ready).collect();
+    let ready = peers.iter().filter(|full| full.report.ready);
+    let ready: Vec<_> = ready.map(|full| Diagnosis::of(setup.program, full)).collect();
     let groups = || ready.iter().flat_map(|report| &report.groups);
     let is_own = |group: &&GroupReport| group.members.iter().any(|member| member.id == setup.config.id);
     own.iter().all(|replica| groups().any(|group| group.group == replica.id().0))

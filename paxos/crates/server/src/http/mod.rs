@@ -10,6 +10,6 @@ pub use self::{connections::MAX_CONNECTIONS, site::PoolEvent};
 pub(crate) use self::{
     connections::{Limits, acceptor, serve},
     login::require_password,
-    responses::{livez, metrics, overview, page, readyz},
+    responses::{has_flag, livez, metrics, overview, page, readyz},
     site::Site,
 };

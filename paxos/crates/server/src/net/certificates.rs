@@ -1,12 +1,15 @@
 //! Certificates loaded from PEM files.
 
 use std::{
+    collections::BTreeMap,
     io,
+    ops::Range,
     path::PathBuf,
     sync::{Arc, Mutex},
     time::SystemTime,
 };
 
+use paxos::alarm::AlarmKind;
 use paxos_transports::{
     client::{ClientConfig, ServerConfig},
     tcp::{Security, Stream},
@@ -19,7 +22,7 @@ pub type CertificateError = paxos_transports::tls::TlsError;
 
 /// A certificate with its private key, and the CAs to trust. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Certificates(Credentials, Arc<Mutex<Vec<String>>>);
+pub struct Certificates(Credentials, Arc<Mutex<BTreeMap<AlarmKind, String>>>);
 
 impl Certificates {
     /// Reads a certificate and its key, the CAs to trust, or both.
@@ -41,8 +44,16 @@ impl Certificates {
 
 impl Certificates {
     /// Why the files are not in use, and why peers reject the certificate that is.
-    pub(super) fn problems(&self) -> &Mutex<Vec<String>> {
+    pub(super) fn problems(&self) -> &Mutex<BTreeMap<AlarmKind, String>> {
         &self.1
+    }
+
+    pub(super) fn validity_periods(&self) -> Vec<Range<SystemTime>> {
+        self.0.validity_periods()
+    }
+
+    pub(super) fn authority_validity_periods(&self) -> Vec<Range<SystemTime>> {
+        self.0.authority_validity_periods()
     }
 
     pub(crate) fn secure_server(&self, config: ServerConfig) -> Result<ServerConfig, CertificateError> {

@@ -21,7 +21,7 @@ pub use self::{
 };
 pub(crate) use self::{
     address::{has_name, is_url},
-    tls::{CERTIFICATE_METRICS, FailedProbe, HANDSHAKE_FAILS, REJECTED_BY_PEERS},
+    tls::{CERTIFICATE_ALARMS, CERTIFICATE_METRICS, FailedProbe},
 };
 pub use self::{
     certificates::{CertificateError, Certificates},

@@ -1,7 +1,10 @@
 //! Replaces `certificates.rs` when the `tls` feature is off.
 
-use std::{convert::Infallible, io, path::PathBuf, sync::Mutex, time::SystemTime};
+use std::{
+    collections::BTreeMap, convert::Infallible, io, ops::Range, path::PathBuf, sync::Mutex, time::SystemTime,
+};
 
+use paxos::alarm::AlarmKind;
 use paxos_transports::{
     client::{ClientConfig, ServerConfig},
     tcp::{Security, Stream},
@@ -33,7 +36,15 @@ impl Certificates {
 
 impl Certificates {
     /// Why the files are not in use, and why peers reject the certificate that is.
-    pub(super) fn problems(&self) -> &Mutex<Vec<String>> {
+    pub(super) fn problems(&self) -> &Mutex<BTreeMap<AlarmKind, String>> {
+        match self.0 {}
+    }
+
+    pub(super) fn validity_periods(&self) -> Vec<Range<SystemTime>> {
+        match self.0 {}
+    }
+
+    pub(super) fn authority_validity_periods(&self) -> Vec<Range<SystemTime>> {
         match self.0 {}
     }
 

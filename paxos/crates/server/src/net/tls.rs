@@ -3,12 +3,14 @@
 use std::{
     collections::BTreeMap,
     io,
+    ops::Range,
     sync::{MutexGuard, PoisonError},
     time::{Duration, SystemTime},
 };
 
 use paxos::{
     NodeId,
+    alarm::AlarmKind,
     metrics::{Exposition, Kind},
 };
 use tokio::{
@@ -22,14 +24,21 @@ use super::certificates::Certificates;
 /// How often the certificate files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// A certificate that expires within this time raises an alarm.
-const MIN_VALIDITY: Duration = Duration::from_hours(7 * 24);
+const MIN_VALIDITY: Duration = Duration::from_hours(14 * 24);
 /// The alarm for a CA comes earlier, because every client must get the new CA before it can be used.
 const MIN_CA_VALIDITY: Duration = Duration::from_hours(30 * 24);
+/// Neither comes before the last of this many parts of a certificate's lifetime. Automatic renewal is usually due after
+/// half or two thirds.
+const LIFETIME_PARTS: u32 = 4;
 
-/// The start of the alarm of a node whose certificate every peer would reject.
-pub(crate) const REJECTED_BY_PEERS: &str = "other nodes reject this node's TLS certificate: ";
-/// The start of the alarm of a node whose TLS handshakes with one peer fail.
-pub(crate) const HANDSHAKE_FAILS: &str = "it cannot connect to node ";
+/// The kinds of [`Certificates::typed_alarms`].
+pub(crate) const CERTIFICATE_ALARMS: [AlarmKind; 5] = [
+    AlarmKind::RenewalRefused,
+    AlarmKind::CertificateRejected,
+    AlarmKind::HandshakeFails,
+    AlarmKind::CertificateExpires,
+    AlarmKind::AuthorityExpires,
+];
 
 /// Whether nodes use TLS with each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -60,14 +69,23 @@ pub(crate) struct FailedProbe {
 
 impl Certificates {
     /// Reloads the files when they change, and immediately on `SIGHUP`, and logs when they are about to expire. Runs
-    /// until it is dropped. A node does this for its [`certificates`](crate::Config::certificates).
+    /// until it is dropped. A node does not need this for its [`certificates`](crate::Config::certificates).
     #[doc(hidden)]
     pub async fn keep_current(&self) {
-        self.keep_current_with(|_| async { Vec::new() }, || async { None }).await;
+        let mut logged = Vec::new();
+        let log = || {
+            let alarms = self.alarms();
+            alarms
+                .iter()
+                .filter(|alarm| !logged.contains(*alarm))
+                .for_each(|alarm| tracing::warn!("{alarm}"));
+            logged = alarms;
+        };
+        self.keep_current_with(|_| async { Vec::new() }, || async { None }, log).await;
     }
 
     /// `probe` connects to each peer with the given certificates. `link_alarm` names a peer with which the current ones
-    /// fail.
+    /// fail. `report` follows each check.
     pub(crate) async fn keep_current_with<
         F: Future<Output = Vec<FailedProbe>>,
         L: Future<Output = Option<String>>,
@@ -75,19 +93,18 @@ impl Certificates {
         &self,
         probe: impl Fn(Self) -> F,
         link_alarm: impl Fn() -> L,
+        mut report: impl FnMut(),
     ) {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
-        let mut logged = Vec::new();
         let mut refusal = None;
         let mut broken_link = None;
         let mut objectors = BTreeMap::new();
         loop {
-            *self.lock_problems() = refusal.into_iter().chain(self.defect().or(broken_link)).collect();
-            let alarms = self.alarms();
-            for alarm in alarms.iter().filter(|alarm| !logged.contains(*alarm)) {
-                tracing::warn!("{alarm}");
-            }
-            logged = alarms;
+            let rejected = self.defect().map(|text| (AlarmKind::CertificateRejected, text));
+            let link = rejected.or(broken_link.map(|text| (AlarmKind::HandshakeFails, text)));
+            *self.lock_problems() =
+                refusal.map(|text| (AlarmKind::RenewalRefused, text)).into_iter().chain(link).collect();
+            report();
             tokio::select! {
                 () = sleep(RELOAD_INTERVAL) => {}
                 _ = hangup.recv() => {}
@@ -135,14 +152,25 @@ impl Certificates {
 
     /// Why a node with the same CAs rejects the certificate in use.
     pub(crate) fn defect(&self) -> Option<String> {
-        self.check_for_nodes().err().map(|defect| format!("{REJECTED_BY_PEERS}{defect}"))
+        self.check_for_nodes()
+            .err()
+            .map(|defect| format!("other nodes reject this node's TLS certificate: {defect}"))
     }
 
     /// Problems that need an operator's attention.
     #[doc(hidden)]
     pub fn alarms(&self) -> Vec<String> {
-        let problems = self.lock_problems().clone();
-        [problems, expiry_alarms(self)].concat()
+        self.typed_alarms().into_values().collect()
+    }
+
+    pub(crate) fn typed_alarms(&self) -> BTreeMap<AlarmKind, String> {
+        let now = SystemTime::now();
+        let own = expiry_alarm(now, &self.validity_periods(), MIN_VALIDITY).map(|when| {
+            (AlarmKind::CertificateExpires, format!("the TLS certificate chain in --tls-cert {when}"))
+        });
+        let authority = expiry_alarm(now, &self.authority_validity_periods(), MIN_CA_VALIDITY)
+            .map(|when| (AlarmKind::AuthorityExpires, format!("the CA certificate in --tls-ca {when}")));
+        self.lock_problems().clone().into_iter().chain(own).chain(authority).collect()
     }
 
     /// Appends three gauges with these names: when the certificate expires, when the CA does, and whether a
@@ -169,23 +197,57 @@ impl Certificates {
         metric(refused, help, Some(has_failed.into()));
     }
 
-    fn lock_problems(&self) -> MutexGuard<'_, Vec<String>> {
+    fn lock_problems(&self) -> MutexGuard<'_, BTreeMap<AlarmKind, String>> {
         self.problems().lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn expiry_alarms(certificates: &Certificates) -> Vec<String> {
-    let alarm = |name: &str, expiry: Option<SystemTime>, min_validity| {
-        let Ok(left) = expiry?.duration_since(SystemTime::now()) else {
-            return Some(format!("{name} has expired"));
-        };
-        (left < min_validity).then(|| match left.as_secs() / 3600 {
-            0..2 => format!("{name} expires within 2 hours"),
-            hours @ 2..48 => format!("{name} expires in {hours} hours"),
-            hours => format!("{name} expires in {} days", hours / 24),
-        })
-    };
-    let own = alarm("the TLS certificate chain in --tls-cert", certificates.expiry(), MIN_VALIDITY);
-    let authority = alarm("the CA certificate in --tls-ca", certificates.authority_expiry(), MIN_CA_VALIDITY);
-    own.into_iter().chain(authority).collect()
+/// Says when the first of those certificates expires that should have been renewed by `now`.
+fn expiry_alarm(now: SystemTime, periods: &[Range<SystemTime>], min_validity: Duration) -> Option<String> {
+    let overdue = periods.iter().filter_map(|period| {
+        let lifetime = period.end.duration_since(period.start).unwrap_or_default();
+        let left = period.end.duration_since(now).unwrap_or_default();
+        (left <= min_validity.min(lifetime / LIFETIME_PARTS)).then_some(left)
+    });
+    let left = overdue.min()?;
+    Some(match left.as_secs() / 3600 {
+        _ if left.is_zero() => "has expired".into(),
+        0..2 => "expires within 2 hours".into(),
+        hours @ 2..48 => format!("expires in {hours} hours"),
+        hours => format!("expires in {} days", hours / 24),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_has_an_alarm_only_near_the_end_of_its_lifetime() {
+        let hours = |count: u64| SystemTime::UNIX_EPOCH + Duration::from_hours(count);
+        let day = 24;
+        for (lifetimes, age, alarm) in [
+            (&[day][..], 0, None),
+            (&[day], 17, None),
+            (&[day], 18, Some("expires in 6 hours")),
+            (&[day], 23, Some("expires within 2 hours")),
+            (&[day], 25, Some("has expired")),
+            (&[90 * day], 75 * day, None),
+            (&[90 * day], 76 * day, Some("expires in 14 days")),
+            (&[], 0, None),
+        ] {
+            let periods: Vec<_> = lifetimes.iter().map(|lifetime| hours(0)..hours(*lifetime)).collect();
+            assert_eq!(
+                expiry_alarm(hours(age), &periods, MIN_VALIDITY).as_deref(),
+                alarm,
+                "{lifetimes:?} at {age}"
+            );
+        }
+        // A fresh certificate does not hide that its intermediate is about to expire.
+        let chain = [hours(360 * day)..hours(361 * day), hours(0)..hours(365 * day)];
+        assert_eq!(
+            expiry_alarm(hours(360 * day), &chain, MIN_VALIDITY).as_deref(),
+            Some("expires in 5 days")
+        );
+    }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use axum::{Extension, Router};
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture, ready, select_all};
-use paxos::metrics::Exposition;
+use paxos::{metrics::Exposition, node::Condition};
 use paxos_backends::Backend;
 use tokio::{sync::SetOnce, task::JoinSet, time::sleep};
 
@@ -336,6 +336,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     /// Whether `/livez` passes.
     pub fn is_alive(&self) -> bool {
         self.instance.halted().is_empty()
+    }
+
+    /// Whether `/livez?restart` passes.
+    pub(crate) fn feeds_watchdog(&self) -> bool {
+        self.instance.groups_that(Condition::needs_restart).is_empty()
     }
 
     /// Waits until `/readyz` passes, or the node [fails](Self::failed).

@@ -10,7 +10,7 @@ use paxos::node::PeerHealth;
 use crate::{
     admin::LocalNode,
     config::Config,
-    net::{Certificates, FailedProbe, HANDSHAKE_FAILS, PeerTls},
+    net::{Certificates, FailedProbe, PeerTls},
     node_context::NodeContext,
 };
 
@@ -19,10 +19,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn run(local: &LocalNode, config: &Config) {
     let Some(current) = &config.certificates else { return };
     if config.peer_tls() == PeerTls::Off {
-        return current.keep_current().await;
+        return current.keep_current_with(|_| async { Vec::new() }, || async { None }, || ()).await;
     }
     let peers = Peers { node: &local.context, config, current };
-    current.keep_current_with(|candidate| peers.probe(candidate), || peers.link_alarm()).await;
+    current.keep_current_with(|candidate| peers.probe(candidate), || peers.link_alarm(), || ()).await;
 }
 
 struct Peers<'a> {
@@ -51,7 +51,10 @@ impl Peers<'_> {
             let error = self.connect(self.current, &peer).await.err()?;
             // Any other kind means that the peer is down or unreachable.
             (error.kind() == io::ErrorKind::InvalidData).then(|| {
-                format!("{HANDSHAKE_FAILS}{} ({error}); compare the TLS files of both nodes", peer.node)
+                format!(
+                    "it cannot connect to node {} ({error}); compare the TLS files of both nodes",
+                    peer.node
+                )
             })
         });
         join_all(probes).await.into_iter().flatten().next()

@@ -13,6 +13,7 @@ use axum::{
 use paxos::{
     Group, GroupId,
     metrics::{Exposition, Kind},
+    node::Condition,
 };
 use serde_json::{Value, json};
 
@@ -52,10 +53,14 @@ impl Instance {
         status
     }
 
-    /// Empty during a shutdown, when halting is expected.
-    pub(super) fn halted(&self) -> Vec<GroupId> {
+    /// The groups whose replicas are in such a condition. Empty during a shutdown, when halting is expected.
+    pub(super) fn groups_that(&self, holds: impl Fn(Condition) -> bool) -> Vec<GroupId> {
         let groups = self.running.groups().into_iter().filter(|_| !self.local.is_stopping());
-        groups.filter(|group| group.halted().is_some()).map(|group| group.id()).collect()
+        groups.filter(|group| holds(group.condition())).map(|group| group.id()).collect()
+    }
+
+    pub(super) fn halted(&self) -> Vec<GroupId> {
+        self.groups_that(|condition| !condition.is_running())
     }
 
     async fn metrics(&self) -> Response {
@@ -206,17 +211,24 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// With `?any`, it passes as long as some group runs.
+/// With `?any`, it passes as long as some group runs. With `?restart`, it passes unless a restart may help.
 async fn liveness(State(node): Node, RawQuery(query): RawQuery) -> (StatusCode, String) {
     let mut halted = node.halted();
-    if query.as_deref() == Some("any") && halted.len() < node.running.groups().len() {
+    let runs_some = http::has_flag(query.as_deref(), "any") && halted.len() < node.running.groups().len();
+    let awaits_operator =
+        http::has_flag(query.as_deref(), "restart") && node.groups_that(Condition::needs_restart).is_empty();
+    if runs_some || awaits_operator {
         halted.clear();
     }
     http::livez(halted)
 }
 
 async fn readiness(State(node): Node, RawQuery(query): RawQuery) -> (StatusCode, String) {
-    http::readyz(&node.status().await.report, node.local.obstacle(&*node.running), query)
+    http::readyz(
+        node.local.context.program,
+        &node.status().await,
+        http::has_flag(query.as_deref(), "verbose"),
+    )
 }
 
 async fn traffic(State(node): Node) -> (StatusCode, &'static str) {
@@ -240,11 +252,12 @@ async fn overview(State(node): Node, headers: HeaderMap) -> Json<Value> {
     let Instance { local, running, .. } = &*node;
     let own = node.full_status().await;
     let (usage, history) = running.page_data(&own.report).await;
-    let fetch = |other, timeout| running.report_of(local, other, &headers, timeout);
-    let mut overview = http::overview(local.context.program, own.report, fetch).await;
+    let fetch = |other, timeout| running.status_of(local, other, &headers, timeout);
+    let placement = json!(own.placement);
+    let mut overview = http::overview(local.context.program, own, fetch).await;
     overview["usage"] = usage;
     overview["history"] = history;
-    overview["placement"] = json!(own.placement);
+    overview["placement"] = placement;
     Json(overview)
 }
 

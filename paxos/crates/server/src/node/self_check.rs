@@ -3,6 +3,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use paxos::alarm::AlarmKind;
 use tokio::time::sleep;
 
 use super::{directory, layout::Layout};
@@ -27,9 +28,9 @@ pub(super) async fn run(local: &LocalNode, setup: &Setup, layout: &Layout) {
         let Ok(found) = setup.prober.platform.blocking(move || check(&node, &needed).err()).await else {
             return;
         };
-        if let (None, Some(why)) = (local.context.directory_fault.send_replace(found.clone()), found) {
-            tracing::error!(why, "alarm: this node could not restart");
-        }
+        let advice = "If this lasts, save a backup, then rebuild the node";
+        let text = found.map(|why| format!("it could not restart from its files: {why}. {advice}"));
+        local.set_alarm(AlarmKind::DirectoryLost, text);
         // After a failure, a restarted node learns the maintenance from its peers.
         let _ =
             maintenance::save(&local.context.consensus, &local.context.prober, &setup.config.data_dir).await;

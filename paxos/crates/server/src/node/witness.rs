@@ -16,7 +16,7 @@ use super::{
     stages::{Opening, Starting},
 };
 use crate::{
-    admin::{FullReport, LocalNode, Protocol, View, witnesses::Condition},
+    admin::{FullReport, LocalNode, Protocol, View, witnesses::Announcement},
     backup::BackupFormat,
     config::Exposure,
     error::StartError,
@@ -115,7 +115,7 @@ impl View for Logs {
 async fn announce(local: LocalNode, logs: Logs) {
     while !local.is_stopping() {
         let FullReport { report, automatic_membership, .. } = local.status(&logs).await;
-        let condition = Condition::of(&report.groups, &[report.alarms, automatic_membership].concat());
+        let condition = Announcement::of(&report.groups, &[report.alarms, automatic_membership].concat());
         let condition = serde_json::json!(condition).to_string();
         if let Some(Err(error)) = local.context.consensus.upgrade().map(|node| node.announce(condition)) {
             tracing::error!(%error, "cannot announce this node's status to its peers");

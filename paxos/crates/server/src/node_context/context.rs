@@ -54,8 +54,6 @@ pub(crate) struct NodeContext {
     pub(crate) state: State,
     /// `None` if the node stores nothing.
     pub(crate) manifest: Option<ManifestFile>,
-    /// Why the node could not restart from its data directory.
-    pub(crate) directory_fault: watch::Sender<Option<String>>,
     /// Present while the node runs, if the cluster can be sharded.
     pub(crate) sharding: watch::Sender<Option<Sharding>>,
     pub(crate) archiver: OnceLock<Arc<Archiver>>,
@@ -85,7 +83,6 @@ impl NodeContext {
             initial_members: Vec::new(),
             state: State::serving(),
             manifest: None,
-            directory_fault: watch::Sender::default(),
             sharding: watch::Sender::default(),
             archiver: OnceLock::new(),
             activity: Activity::default(),

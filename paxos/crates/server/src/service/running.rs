@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -10,11 +11,11 @@ use axum::{
     Router,
     body::Body,
     extract::{Path, RawQuery, State},
-    http::StatusCode,
+    http::{HeaderMap, StatusCode},
     routing::post,
 };
 use paxos::{
-    Group, GroupId,
+    Group, GroupId, NodeId,
     metrics::{Exposition, Kind},
     placement::{Map, Placement},
 };
@@ -147,13 +148,18 @@ impl Running for RunningService {
         Ok(())
     }
 
+    async fn status_of(
+        &self,
+        node: &LocalNode,
+        other: NodeId,
+        _: &HeaderMap,
+        timeout: Duration,
+    ) -> Result<FullReport, String> {
+        node.status_over_http(other, timeout).await
+    }
+
     fn amend(&self, FullReport { report, .. }: &mut FullReport) {
         let (active, own) = self.versions();
-        let serving = self.serving();
-        for replica in serving {
-            let alarms = replica.alarm().into_iter().chain(replica.timer_alarm());
-            report.alarms.extend(alarms.map(|alarm| format!("group {}: {alarm}", replica.group().id())));
-        }
         report.level = active.try_into().unwrap_or(u16::MAX);
         report.level_obstacle =
             (active < own && own > 1 && self.local.context.state.get().stage != Stage::Starting).then(|| {
@@ -226,8 +232,8 @@ async fn save_backup(
 ) -> Result<Body, HttpError> {
     let replica = service.select(query.as_deref())?;
     let node = &*service.local.context;
-    if let Some(alarm) = replica.alarm() {
-        return Err(unavailable(alarm));
+    if let Some(damage) = replica.damage() {
+        return Err(unavailable(damage));
     }
     let permit = Arc::clone(&service.backups).try_acquire_owned();
     let permit = permit.map_err(|_| unavailable("another backup is running"))?;

@@ -102,12 +102,8 @@ pub(crate) trait Serving: Send + Sync {
         0
     }
 
-    fn alarm(&self) -> Option<String> {
-        None
-    }
-
-    /// Unlike [`alarm`](Self::alarm), it does not prevent a backup.
-    fn timer_alarm(&self) -> Option<String> {
+    /// It prevents a backup.
+    fn damage(&self) -> Option<String> {
         None
     }
 
@@ -200,10 +196,6 @@ impl<S: Service> Serving for Replica<S> {
 
     fn end_watches(&self) {
         Self::end_watches(self);
-    }
-
-    fn timer_alarm(&self) -> Option<String> {
-        Self::timer_alarm(self)
     }
 
     fn versions(&self) -> (u32, u32) {

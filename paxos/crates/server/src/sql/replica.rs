@@ -217,10 +217,6 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
         self.sql.versions()
     }
 
-    fn timer_alarm(&self) -> Option<String> {
-        self.sql.timer_alarm()
-    }
-
     fn has_incremental_digest(&self) -> bool {
         true
     }
@@ -229,7 +225,7 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
         self.file_bytes().iter().sum()
     }
 
-    fn alarm(&self) -> Option<String> {
+    fn damage(&self) -> Option<String> {
         self.sql.database.damage().map(|why| format!("its database is damaged: {why}"))
     }
 
@@ -241,7 +237,7 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
             (
                 "paxos_sqlite_damaged",
                 "Databases that have failed an integrity check",
-                self.alarm().is_some().into(),
+                self.sql.database.damage().is_some().into(),
             ),
         ]
     }

@@ -13,7 +13,7 @@ use paxos::{
     metrics::{Exposition, Kind},
 };
 use tokio::{
-    sync::Semaphore,
+    sync::{Semaphore, watch},
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
@@ -31,6 +31,8 @@ use crate::{
     tasks::Tasks,
 };
 
+/// How long a gap remains an alarm.
+const GAP_SHOWN: Duration = Duration::from_hours(1);
 /// How long a node that stops, or no longer leads, may take to upload what it has applied.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_THREADS: usize = 64;
@@ -74,6 +76,7 @@ impl Archiver {
             threads: Arc::new(Semaphore::new(MAX_THREADS)),
             bases: Arc::new(Semaphore::new(MAX_BASES)),
             counters: Counters::default(),
+            last_gap: watch::Sender::default(),
         });
         let first = node.groups().into_iter().min_by_key(Group::id);
         let cluster = node.identity().cluster;
@@ -214,13 +217,23 @@ impl Archiver {
     }
 
     /// One alarm for all groups, since they usually fail together.
-    pub(crate) fn alarm(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         let reports = self.group_reports().into_iter();
         let mut alarms = reports.filter_map(|it| Some(format!("group {} {}", it.group, it.alarm?)));
         Some(match (alarms.next()?, alarms.count()) {
             (only, 0) => only,
             (first, more) => format!("{first} ({} groups have an archive alarm)", more + 1),
         })
+    }
+
+    pub(crate) fn recent_gap(&self) -> Option<String> {
+        let (_, group, first, last) =
+            (*self.shared.last_gap.borrow()).filter(|(at, ..)| at.elapsed() < GAP_SHOWN)?;
+        Some(format!(
+            "the archive has a gap from slot {first} to {last} of group {group}, because this node lacked entries that \
+             were not uploaded; it continues from a new base snapshot. Any node that still has them fills it. A higher \
+             --archive-log-bytes bridges longer outages"
+        ))
     }
 
     pub(crate) fn expose(&self, to: &mut Exposition) {

@@ -201,11 +201,7 @@ async fn record_gap(source: &Source, history: &History, gap: Object) -> Result<(
     }
     source.call(history, move |history| history.write(&gap, &(), |_| Ok(()))).await?;
     source.shared.counters.gaps.increment();
-    tracing::error!(
-        group = %gap.group, first = %gap.first, last = %gap.last,
-        "alarm: the archive has a gap, because this node lacks entries that were not uploaded; continuing from a new \
-         base snapshot. Any node that still has them fills it. A higher --archive-log-bytes bridges longer outages"
-    );
+    source.shared.last_gap.send_replace(Some((Instant::now(), gap.group, gap.first, gap.last)));
     Ok(())
 }
 

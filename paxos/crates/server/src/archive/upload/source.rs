@@ -61,6 +61,8 @@ pub(super) struct Shared {
     /// Limits the frozen states, each of which retains the data that is overwritten during its upload.
     pub(super) bases: Arc<Semaphore>,
     pub(super) counters: Counters,
+    /// When this node has last recorded a gap, and its group and slots.
+    pub(super) last_gap: watch::Sender<Option<(Instant, GroupId, Slot, Slot)>>,
 }
 
 impl Shared {
@@ -244,12 +246,12 @@ impl Source {
         self.call(history, move |history| history.list(group, kind, from)).await
     }
 
-    /// Raises the alarm in `field`. Only the first failure of a series is logged.
+    /// Records an error in `field`, from which the alarm follows. Only the first failure of a series is logged.
     pub(super) fn fail(&self, field: fn(&mut Progress) -> &mut Option<String>, error: &anyhow::Error) {
         self.shared.counters.failures.increment();
         self.progress.send_modify(|progress| {
             if field(progress).replace(format!("{error:#}")).is_none() {
-                tracing::error!(group = %self.group.id(), "alarm: archiving has failed: {error:#}");
+                tracing::error!(group = %self.group.id(), "archiving has failed: {error:#}");
             }
         });
     }
