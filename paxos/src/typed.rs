@@ -285,6 +285,12 @@ pub(crate) fn is_error(reply: &[u8]) -> bool {
     )
 }
 
+/// The `Err` that a service has replied with, if any.
+pub(crate) fn error_of(reply: &[u8]) -> Option<ciborium::Value> {
+    let error = reply.strip_prefix(OK)?.strip_prefix(b"\xa1\x63Err")?;
+    Some(ciborium::from_reader(error).unwrap_or(ciborium::Value::Null))
+}
+
 /// Whether a reply says that the service has not executed the command.
 pub(crate) fn is_undecoded(reply: &[u8]) -> bool {
     !is_executed(reply) && matches!(codec::decode(reply), Ok(Outcome::<()>::Err(_)))

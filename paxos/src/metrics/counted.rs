@@ -105,6 +105,7 @@ pub struct GroupMetrics {
     pub state_withheld: Gauge,
     /// How often a peer's state has replaced a wrong one.
     pub state_repairs: Counter,
+    pub(crate) keys: KeyMetrics,
     peers: Mutex<BTreeMap<NodeId, PeerStatus>>,
     pub(crate) last_handover: Mutex<Option<Handover>>,
 }
@@ -157,6 +158,7 @@ impl Default for GroupMetrics {
             digest_mismatches: Gauge::default(),
             state_withheld: Gauge::default(),
             state_repairs: Counter::default(),
+            keys: KeyMetrics::default(),
             peers: Mutex::default(),
             last_handover: Mutex::default(),
         }
@@ -172,6 +174,15 @@ impl GroupMetrics {
     pub(crate) fn set_peers(&self, peers: BTreeMap<NodeId, PeerStatus>) {
         *self.peers.lock().unwrap_or_else(PoisonError::into_inner) = peers;
     }
+}
+
+/// A service's table of idempotency keys.
+#[derive(Debug, Default)]
+pub(crate) struct KeyMetrics {
+    pub(crate) bytes: Gauge,
+    /// Zero unless the group runs a service.
+    pub(crate) limit_bytes: Gauge,
+    pub(crate) refused: Counter,
 }
 
 /// Rejected commands and reads, by reason.

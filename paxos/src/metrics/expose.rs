@@ -27,6 +27,7 @@ pub(crate) fn expose(to: &mut Exposition, node: &NodeMetrics, groups: Groups<'_>
             to.histogram(&[("group", group)], &histogram(metrics).snapshot());
         }
     }
+    expose_keys(to, groups);
     expose_peers(to, groups);
     expose_node(to, node);
 }
@@ -142,6 +143,27 @@ const NUMBERS: &[Number] = &[
     ("paxos_group_halted", Kind::Gauge, "1 if the group has halted", |m| m.halted.get()),
 ];
 
+const KEY_NUMBERS: &[Number] = &[
+    (
+        "paxos_idempotency_keys_bytes",
+        Kind::Gauge,
+        "Size of the idempotency keys that have not expired",
+        |m| m.keys.bytes.get(),
+    ),
+    (
+        "paxos_idempotency_keys_limit_bytes",
+        Kind::Gauge,
+        "Size at which new idempotency keys are refused",
+        |m| m.keys.limit_bytes.get(),
+    ),
+    (
+        "paxos_idempotency_keys_refused_total",
+        Kind::Counter,
+        "Commands refused because the table of keys was full",
+        |m| m.keys.refused.get(),
+    ),
+];
+
 type NamedHistogram = (&'static str, &'static str, fn(&GroupMetrics) -> &Histogram);
 
 const HISTOGRAMS: &[NamedHistogram] = &[
@@ -161,6 +183,19 @@ const HISTOGRAMS: &[NamedHistogram] = &[
     }),
     ("paxos_batch_entries", "Commands in each applied entry", |m| &m.batch_entries),
 ];
+
+fn expose_keys(to: &mut Exposition, groups: Groups<'_>) {
+    let services: Vec<_> = groups.iter().filter(|(_, metrics)| metrics.keys.limit_bytes.get() > 0).collect();
+    if services.is_empty() {
+        return;
+    }
+    for (name, kind, help, number) in KEY_NUMBERS {
+        to.family(name, *kind, help);
+        for (group, metrics) in &services {
+            to.value(&[("group", group)], number(metrics));
+        }
+    }
+}
 
 fn expose_peers(to: &mut Exposition, groups: Groups<'_>) {
     let peers: Vec<_> = groups.iter().map(|(group, metrics)| (group, metrics.peers())).collect();

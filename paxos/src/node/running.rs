@@ -111,6 +111,11 @@ impl Node {
         &self.environment.alarms
     }
 
+    /// False in a simulation, where another thread would break determinism.
+    pub(crate) fn uses_threads(&self) -> bool {
+        self.environment.config.storage_thread
+    }
+
     /// Whether the log of a [stored group](Self::stored_groups) makes its initial membership irrelevant.
     pub(crate) fn stores_membership(&self, group: GroupId) -> bool {
         lock(&self.recovered).get(&group).is_some_and(|log| log.hard_state.membership > Slot::ZERO)

@@ -1,12 +1,12 @@
 //! What a [`Machine`](super::Machine) needs from a service's state, wherever that is.
 
-use std::{format, time::UNIX_EPOCH};
+use std::{boxed::Box, format, time::UNIX_EPOCH};
 
 use bytes::Bytes;
 
 use super::format::Timer;
 use crate::{
-    state_machine::{ApplyCommand, QueryError, StateMachine},
+    state_machine::{ApplyCommand, DigestSource, QueryError, StateMachine},
     typed::{Service, Typed, TypedStateMachine, encode_command},
 };
 
@@ -14,6 +14,9 @@ use crate::{
 /// commits that in one transaction. Its [`Dispatcher`](crate::typed::Dispatcher) enters each command's context.
 pub(crate) trait Executor: StateMachine {
     fn timer(&self) -> Result<Option<Timer>, QueryError>;
+
+    /// The state, for finding out whether a command changes it. The result may outlive a restore.
+    fn fingerprint(&self) -> Option<Box<dyn DigestSource>>;
 
     fn kept_reply(&self, _: &ApplyCommand) -> Option<Bytes> {
         None
@@ -24,11 +27,20 @@ impl<S: TypedStateMachine> Executor for Typed<S> {
     fn timer(&self) -> Result<Option<Timer>, QueryError> {
         timer_of(self.state())
     }
+
+    fn fingerprint(&self) -> Option<Box<dyn DigestSource>> {
+        self.freeze_digest()
+    }
 }
 
 impl<S: Service + StateMachine> Executor for S {
     fn timer(&self) -> Result<Option<Timer>, QueryError> {
         timer_of(self)
+    }
+
+    /// `freeze_digest` might scan a database.
+    fn fingerprint(&self) -> Option<Box<dyn DigestSource>> {
+        Some(Box::new(self.digest()?))
     }
 
     fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {

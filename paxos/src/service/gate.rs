@@ -48,6 +48,7 @@ pub(super) struct Gate {
     pub(super) started: Instant,
     pub(super) own_version: u32,
     pub(super) max_command_bytes: usize,
+    pub(super) uses_threads: bool,
     /// The version that an encoded command needs, or why it cannot be decoded.
     pub(super) version_of: fn(&[u8]) -> Result<u32, String>,
 }
@@ -109,6 +110,11 @@ impl Gate {
     /// The time for a command.
     pub(super) fn time_ms(&self) -> Option<u64> {
         self.published.time_ms(&self.published.state())
+    }
+
+    /// Cluster time, or this machine's while that is unknown.
+    pub(super) fn approximate_time_ms(&self) -> u64 {
+        self.clock.now_ms().unwrap_or_else(|| self.liveness.wall_clock().as_millis() as u64)
     }
 
     /// The uptime at `time_ms` if this node has served until then, and otherwise the greatest that is known.

@@ -3,9 +3,11 @@
 mod kept;
 mod key;
 mod table;
+mod usage;
 
 pub use self::{kept::KeptReplies, key::IdempotencyKey};
 pub(super) use self::{
     key::{Keyed, Refusal},
     table::{Admission, FrozenKeys, Keys},
+    usage::{Fullness, MAX_KEY_BYTES, Usage},
 };

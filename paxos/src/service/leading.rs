@@ -17,9 +17,12 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    effects::Effects,
     format::{Query, Timer, Uptime, raise_after, stamp},
     gate::Gate,
     outages,
+    streak::{ALARM_DELAY, Run, Streak},
+    timer_runs::Observation,
 };
 use crate::{
     alarm::AlarmKind,
@@ -27,6 +30,7 @@ use crate::{
     error::{ProposeError, ReadError},
     planted::{self, Bug},
     sessions::{Command, SessionId},
+    support::unwind::lock,
     typed::IF_DUE,
     types::Slot,
 };
@@ -43,11 +47,7 @@ const MAX_STALL: Duration = Duration::from_secs(2);
 const MIN_HOLD: Duration = Duration::from_millis(250);
 const MAX_WAIT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How often a command may leave its timer unchanged before that counts as a failure.
-const MAX_REPEATS: u32 = 10_000;
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
-/// Shorter failures are expected, as while a migration creates the timer's table.
-const ALARM_DELAY: Duration = Duration::from_secs(10);
 /// The previous leader may have handed over in order to be upgraded.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 /// Lets the operator remove the cause, since the same command is still due.
@@ -114,8 +114,10 @@ struct Term {
     /// When this task's last command was applied, and how long that took.
     last_commit: Option<(Instant, Duration)>,
     hold: Duration,
-    /// The timer that has run last, and how often.
-    last_run: Option<(Timer, u32)>,
+    streak: Option<Streak>,
+    /// Whether the timer has been due throughout this term, so that a streak may have begun in an earlier one.
+    was_always_due: bool,
+    effects: Effects,
     /// Set while the timer fails.
     alarm_at: Option<Instant>,
 }
@@ -126,6 +128,7 @@ impl Term {
             // Otherwise the first raise records the beginning.
             outage: gate.is_active(1).then(|| Uptime::AtLeast(gate.published.known_uptime_ms.load(Relaxed))),
             uptime: Uptime::UNKNOWN,
+            effects: Effects::new(gate.uses_threads),
             gate,
             began: Instant::now(),
             read_interval: IDLE_READ_INTERVAL,
@@ -133,7 +136,8 @@ impl Term {
             clock_ms: None,
             last_commit: None,
             hold: MIN_HOLD,
-            last_run: None,
+            streak: None,
+            was_always_due: true,
             alarm_at: None,
         }
     }
@@ -163,8 +167,7 @@ impl Term {
         let Some(timer) = timer? else {
             self.clock_ms = None;
             self.uptime = Uptime::UNKNOWN;
-            self.last_run = None;
-            self.end_alarm();
+            self.end_streak();
             self.applied().await;
             return Ok(());
         };
@@ -234,7 +237,7 @@ impl Term {
             if self.outage.is_some() || left.is_zero() {
                 return Ok(self.outage.is_none());
             }
-            self.end_alarm();
+            self.end_streak();
             if timeout(left.min(CLOCK_INTERVAL), self.applied()).await.is_ok() {
                 return Ok(false);
             }
@@ -300,31 +303,60 @@ impl Term {
         self.hold = (2 * self.hold).min(MAX_WAIT);
         let held = if planted::is(Bug::TimerDoesNotHoldCommands) { Duration::ZERO } else { hold };
         let after = group.hold_commands(held).await.ok_or_else(missed)?;
+        let read_at_ms = self.gate.time_ms();
         let due = self.due_command(after, hold).await;
         let Ok(Some((timer, command))) = due else {
             group.hold_commands(Duration::ZERO).await;
             return due.map(|_| self.hold = MIN_HOLD);
         };
         let substitute = if planted::is(Bug::TimerRunsTwice) { command.clone() } else { self.no_op() };
+        let began = Instant::now();
+        let wants_digests = self.effects.is_ready()
+            && self.streak.as_ref().is_some_and(|streak| streak.wants_comparison(began));
+        let expected = self.gate.published.timer_runs.expect(after.next(), wants_digests);
         if !group.append(Append { after, command, substitute }).await {
             return Err(missed());
         }
         self.hold = (self.hold / 4).max(MIN_HOLD);
         let applied = group.query_urgently(after.next(), Query::Timer.encode(), MAX_WAIT);
         self.await_commit(async { Ok(applied.await.map(drop)?) }).await?;
-        let repeats = self
-            .last_run
-            .take()
-            .filter(|(last, _)| *last == timer)
-            .map_or(1, |(_, runs)| runs.saturating_add(1));
-        self.last_run = Some((timer, repeats));
-        if repeats >= MAX_REPEATS {
-            return Err(Obstacle::Lasting(format!(
-                "its command has run {MAX_REPEATS} times without moving or clearing it"
-            )));
-        }
-        self.end_alarm();
+        let observation = lock(&expected.observation).take();
+        // Otherwise the substitute has taken the slot, or the command was skipped.
+        let Some(observation) = observation else { return Ok(()) };
+        let follows_clock = read_at_ms.is_some_and(|read_at_ms| timer.at_ms >= read_at_ms);
+        self.follow_up(timer, follows_clock, began, observation).await;
         Ok(())
+    }
+
+    /// Raises or ends the alarm after a run, and backs off if that was futile.
+    async fn follow_up(
+        &mut self,
+        timer: Timer,
+        follows_clock: bool,
+        began: Instant,
+        observation: Observation,
+    ) {
+        let refusal = observation.refusal();
+        let has_effect = self.effects.compare(observation.digests).await;
+        let streak = self.streak.get_or_insert_with(|| {
+            let inherited = self.was_always_due.then(|| self.gate.published.timer_runs.series());
+            Streak::new(began, inherited.unwrap_or_default())
+        });
+        let verdict = streak.judge(Run { timer, follows_clock, began, refusal, has_effect }, Instant::now());
+        match verdict.alarm {
+            Some(why) => self.alarm(&why),
+            None => self.end_alarm(),
+        }
+        if !verdict.pause.is_zero() {
+            sleep(verdict.pause).await;
+        }
+    }
+
+    fn end_streak(&mut self) {
+        self.streak = None;
+        self.was_always_due = false;
+        self.effects.forget();
+        self.end_alarm();
     }
 
     /// The timer at `slot` with its log entry, if it can run now.
@@ -354,9 +386,7 @@ impl Term {
     }
 
     fn fail_if_due(&mut self, why: &str) {
-        let now_ms =
-            || self.gate.clock.now_ms().unwrap_or_else(|| self.gate.liveness.wall_clock().as_millis() as u64);
-        if self.due_ms.is_some_and(|due_ms| due_ms <= now_ms()) {
+        if self.due_ms.is_some_and(|due_ms| due_ms <= self.gate.approximate_time_ms()) {
             self.fail(why);
         }
     }

@@ -19,10 +19,11 @@ use super::{
     executor::Executor,
     format::{self, Entry, Query, Timer},
     history::{History, Page},
-    idempotency::{Admission, FrozenKeys, Keyed, Keys},
+    idempotency::{Admission, FrozenKeys, Keyed, Keys, Refusal},
     published::Published,
     reader::WithClock,
     state::State,
+    timer_runs::{Expected, Observation},
 };
 use crate::{
     forward_state_machine,
@@ -33,7 +34,7 @@ use crate::{
         Chosen, DigestSource, Digests, MachineError, ParallelReader, Persistent, Provenance, QueryError,
         SnapshotSource, StateMachine,
     },
-    support::splitmix::mix,
+    support::{splitmix::mix, unwind::lock},
     typed::{
         Service, Typed, TypedStateMachine,
         context::{self, Stamp},
@@ -80,13 +81,14 @@ impl<S: Service + StateMachine> From<Sessions<S>> for Machine<S> {
 
 impl<S: Service> Machine<S> {
     pub(crate) fn of(sessions: Sessions<impl Executor>) -> Self {
+        let keys = Keys::default();
         Self {
             history: History::default(),
             applied: Arc::new(watch::Sender::new(sessions.applied())),
-            published: Arc::default(),
+            published: Arc::new(Published::new(keys.usage())),
             sessions: sessions.map(|executor| Box::new(executor) as _),
             state: State::default(),
-            keys: Keys::default(),
+            keys,
             version: watch::Sender::new(0),
             #[cfg(feature = "testing")]
             observer: None,
@@ -117,9 +119,32 @@ impl<S: Service> Machine<S> {
         let payload = &mut self.sessions.queued().get_mut(index)?.payload;
         let keyed = Keyed::parse(payload)?;
         let admission = self.keys.admit(&keyed, time_ms);
+        if let Admission::Refused(Refusal::Full) = admission {
+            self.published.refused_keys.fetch_add(1, Relaxed);
+        }
         *payload =
             if let Admission::First(_) = admission { payload.slice_ref(keyed.command) } else { Bytes::new() };
         Some(admission)
+    }
+
+    /// Executes a run whose queued command at `index` is a timer's, and reports that one.
+    #[cold]
+    fn execute_observed(
+        &mut self,
+        upto: Slot,
+        index: usize,
+        expected: &Expected,
+    ) -> Result<(), MachineError> {
+        let mut digests = Vec::new();
+        // The leader appends the command when it has applied all earlier ones.
+        if expected.wants_digests && index == 0 {
+            self.sessions.execute_first_apart(upto, |executor| digests.extend(executor.fingerprint()))?;
+        } else {
+            self.sessions.execute(upto)?;
+        }
+        let reply = self.sessions.executed().nth(index).and_then(|(_, reply)| reply.cloned());
+        *lock(&expected.observation) = Some(Observation { reply, digests });
+        Ok(())
     }
 
     /// Adds the run that has just been executed to the feed.
@@ -163,6 +188,7 @@ impl<S: Service> Machine<S> {
 
     /// Continues from a snapshot or a checkpoint.
     fn resume(&mut self, upto: Slot, state: State, history: Option<Page>, keys: Keys) {
+        *lock(&self.published.key_usage) = keys.usage();
         self.keys = keys;
         self.history = History::at(upto, history.filter(|_| S::FEED_BYTES > 0));
         self.install(state);
@@ -192,12 +218,18 @@ impl<S: Service> StateMachine for Machine<S> {
         self.sessions.begin(chosen.upto, &skipped);
         let mut state = self.state;
         let mut keyed = Vec::new();
+        let mut timer = None;
         let mut contexts = Vec::with_capacity(chosen.commands.len());
         for command in chosen.commands {
             let entry = Entry::parse(&command.payload);
             let context =
                 state.advance(command, &entry, S::VERSION).or_else(|error| command.track(|| Err(error)))?;
             let index = self.sessions.queued().len();
+            if entry.is_timer()
+                && let Some(expected) = self.published.timer_runs.begin(command.slot, state.time_ms)
+            {
+                timer = Some((index, expected));
+            }
             self.sessions.admit(command, entry.into_session_command(&command.payload));
             let admission = self.admit_key(index, state.time_ms);
             contexts.extend(context.map(|context| {
@@ -205,8 +237,11 @@ impl<S: Service> StateMachine for Machine<S> {
             }));
             keyed.extend(admission.map(|admission| (index, admission)));
         }
-        let (executed, changed) =
-            context::collect_changes(|| context::with_run(contexts, || self.sessions.execute(chosen.upto)));
+        let execute = || match timer {
+            Some((index, expected)) => self.execute_observed(chosen.upto, index, &expected),
+            None => self.sessions.execute(chosen.upto),
+        };
+        let (executed, changed) = context::collect_changes(|| context::with_run(contexts, execute));
         executed?;
         if S::FEED_BYTES > 0 {
             self.record();

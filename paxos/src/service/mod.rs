@@ -84,6 +84,7 @@
 //! releases: the first can apply it, and the second proposes it. A command that no version can decode is a poison
 //! command.
 
+mod effects;
 mod endpoint;
 mod error;
 mod evaluations;
@@ -95,6 +96,7 @@ mod handle;
 mod history;
 mod idempotency;
 mod intake;
+mod key_monitor;
 mod leading;
 mod local;
 mod machine;
@@ -103,8 +105,10 @@ mod published;
 mod reader;
 mod replica;
 pub(crate) mod state;
+mod streak;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
+mod timer_runs;
 mod versions;
 mod watch;
 mod watchers;

@@ -1,13 +1,15 @@
 //! What a [`Machine`](super::Machine), its queries and the tasks of its replica publish for each other.
 
 use std::sync::{
-    Mutex, OnceLock,
+    Arc, Mutex, OnceLock,
     atomic::{AtomicBool, AtomicU64},
 };
 
 use tokio::sync::Notify;
 
-use super::{state::State, versions::Versions, watchers::Watchers};
+use super::{
+    idempotency::Usage, state::State, timer_runs::TimerRuns, versions::Versions, watchers::Watchers,
+};
 use crate::{
     node::{ClusterClock, Moment},
     support::unwind::lock,
@@ -26,6 +28,11 @@ pub(super) struct Published {
     /// Wakes the timer's task after commands.
     pub(super) applied: Notify,
     pub(super) has_skipped_timer: AtomicBool,
+    pub(super) timer_runs: TimerRuns,
+    /// A restore replaces the table, and with it this.
+    pub(super) key_usage: Mutex<Arc<Mutex<Usage>>>,
+    /// The keys that a full table has refused, and that the metrics do not count yet.
+    pub(super) refused_keys: AtomicU64,
     /// The group is known to have reached this uptime; see `outages`.
     pub(super) known_uptime_ms: AtomicU64,
     /// The members' versions, when they had last been unchanged for a while.
@@ -33,6 +40,10 @@ pub(super) struct Published {
 }
 
 impl Published {
+    pub(super) fn new(key_usage: Arc<Mutex<Usage>>) -> Self {
+        Self { key_usage: Mutex::new(key_usage), ..Self::default() }
+    }
+
     pub(super) fn state(&self) -> State {
         *lock(&self.state)
     }

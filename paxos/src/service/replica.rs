@@ -21,7 +21,7 @@ use super::{
     handle::Handle,
     idempotency::Keyed,
     intake::Intake,
-    leading,
+    key_monitor, leading,
     local::{self, Local},
     machine::Machine,
     versions,
@@ -111,6 +111,7 @@ impl<S: Service> Replica<S> {
             leader: group.leader(),
             clock: node.clock(),
             max_command_bytes: node.replica_config().max_command_bytes,
+            uses_threads: node.uses_threads(),
             group,
             liveness,
             published,
@@ -242,6 +243,7 @@ fn spawn_tasks(
     tokio::spawn(gate.clone().raise_version());
     tokio::spawn(gate.clone().settle_versions());
     tokio::spawn(leading::run(gate.clone()));
+    tokio::spawn(key_monitor::run(gate.clone()));
     tokio::spawn(local::attend(group.clone(), liveness, published.clone(), sender, applied));
     let mut options = ClientOptions::default();
     // There is no other node to try, and the group itself follows the leader.

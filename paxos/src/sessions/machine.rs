@@ -224,6 +224,29 @@ impl<M: StateMachine> Sessions<M> {
         if held < upto { self.run_machine(upto, new..self.commands.len()) } else { Ok(()) }
     }
 
+    /// Like [`execute`](Self::execute). If the first queued command has a slot to itself, `inspect` sees the inner machine
+    /// before and after it.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn execute_first_apart(
+        &mut self,
+        upto: Slot,
+        mut inspect: impl FnMut(&M),
+    ) -> Result<(), MachineError> {
+        let first_slot = self.commands.chunk_by(|one, next| one.slot == next.slot).next();
+        let (Some(&[ApplyCommand { slot, .. }]), None) = (first_slot, self.held) else {
+            return self.execute(upto);
+        };
+        inspect(&self.machine);
+        self.run_machine(slot, 0..1)?;
+        inspect(&self.machine);
+        if slot < upto {
+            let first = core::mem::take(&mut self.inner_replies);
+            self.run_machine(upto, 1..self.commands.len())?;
+            self.inner_replies.splice(..0, first);
+        }
+        Ok(())
+    }
+
     /// The commands that [`execute`](Self::execute) has covered. One that the database already held has no reply.
     #[cfg(feature = "runtime")]
     pub(crate) fn executed(&self) -> impl Iterator<Item = (&ApplyCommand, Option<&Bytes>)> {

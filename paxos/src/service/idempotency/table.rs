@@ -16,15 +16,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::key::{Keyed, Refusal};
+use super::{
+    key::{Keyed, Refusal},
+    usage::{MAX_KEY_BYTES, Usage},
+};
 use crate::support::{
     hash::{mix, of_bytes},
     unwind::lock,
 };
 
 const MAGIC: [u8; 4] = *b"PSVK";
-/// Whether a command is executed depends on these two, so they cannot change.
-const MAX_KEY_BYTES: usize = 256 << 20;
+/// Whether a command is executed depends on it, so it cannot change.
 const RECORD_BYTES: usize = 200;
 /// Beyond this, the replies of the keys that expire first are dropped.
 const MAX_REPLY_BYTES: usize = 256 << 20;
@@ -68,9 +70,15 @@ pub(in crate::service) struct Keys {
     key_bytes: usize,
     reply_bytes: usize,
     digest: u64,
+    usage: Arc<Mutex<Usage>>,
 }
 
 impl Keys {
+    /// Follows this table.
+    pub(in crate::service) fn usage(&self) -> Arc<Mutex<Usage>> {
+        self.usage.clone()
+    }
+
     /// Zero without keys.
     pub(in crate::service) const fn digest(&self) -> u64 {
         self.digest
@@ -95,6 +103,7 @@ impl Keys {
             reply: Mutex::default(),
         });
         self.key_bytes += RECORD_BYTES + key.len();
+        lock(&self.usage).add(expires_ms, RECORD_BYTES + key.len());
         self.digest ^= record.hash();
         self.by_key.insert(record.key.clone(), record.clone());
         self.by_expiry.insert(record.expiry, record.clone());
@@ -140,6 +149,7 @@ impl Keys {
             self.by_key.remove(&record.key);
             self.with_reply.remove(&record.expiry);
             self.key_bytes -= RECORD_BYTES + record.key.len();
+            lock(&self.usage).remove(record.expiry.0, RECORD_BYTES + record.key.len());
             self.reply_bytes -= lock(&record.reply).as_ref().map_or(0, |reply| reply.len());
             self.digest ^= record.hash();
         }

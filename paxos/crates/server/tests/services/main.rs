@@ -13,6 +13,7 @@ mod failover;
 mod failures;
 mod feeds;
 mod front_pages;
+mod key_table;
 mod kinds;
 mod last_release;
 mod leader_tasks;
@@ -33,6 +34,7 @@ mod sharding;
 mod simulation;
 mod sqlite;
 mod store;
+mod stuck_timers;
 mod tally;
 mod timers;
 #[path = "../programs/totals.rs"]
