@@ -1,5 +1,8 @@
 //! The first word of a Redis error reply: the only part that a client may act on.
 
+/// Redis' error at `maxclients`, after `ERR`. It has no code of its own, so clients match the text, which cannot change.
+pub(crate) const TOO_MANY_CLIENTS: &str = "max number of clients reached";
+
 /// The prefix of an error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

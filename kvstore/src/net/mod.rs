@@ -19,6 +19,7 @@ pub use paxos_server::{CertificateError, Certificates, PeerTls, Secret, SecretEr
 pub(crate) use self::{
     address::{TLS_SCHEME, redact, with_host, without_default_login},
     client::{CallError, connect, explain, from_json},
+    error_code::TOO_MANY_CLIENTS,
     login::split_login,
     node_tls::NodeTls,
     tls::{certificates, has_ca},

@@ -5,7 +5,10 @@ use paxos_server::{node::Layout, platform::raise_open_files};
 use rustix::process::{Resource, getrlimit};
 
 use super::{config::Config, error::Cause};
-use crate::{server::http, settings::Route};
+use crate::{
+    server::{RESERVED_CONNECTIONS, http},
+    settings::Route,
+};
 
 /// Standard streams, listeners, the runtime, and snapshots that are being written, read or sent.
 const OTHER_FILES: usize = 64;
@@ -52,7 +55,7 @@ pub(super) fn peer_connections(config: &Config) -> usize {
 
 fn reserved(config: &Config, groups: u16) -> u64 {
     // There are as many outgoing peer connections as incoming ones.
-    (OTHER_FILES + 2 * peer_connections(config) + http::MAX_CONNECTIONS) as u64
+    (OTHER_FILES + 2 * peer_connections(config) + http::MAX_CONNECTIONS + RESERVED_CONNECTIONS) as u64
         + u64::from(groups.min(MAX_EVIDENCE_FILES))
         + config.storage.max_open_files()
         + if config.value_cache > 0 { kvstore_blobs::Engine::MAX_OPEN_FILES } else { 0 }

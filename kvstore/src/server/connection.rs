@@ -3,7 +3,7 @@
 use std::{
     ops::ControlFlow,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -18,11 +18,13 @@ use super::{
     budget::{Budget, Reservation, UNRESERVED_BYTES, Window},
     context::Env,
     pipeline::{Io, Pipeline},
+    reserve::{Claim, Purpose},
     socket::{Event, MAX_STALL, Socket},
     transaction::Phase,
 };
 use crate::{
-    net::Duplex,
+    coordinator::invalid,
+    net::{Duplex, TOO_MANY_CLIENTS},
     resp::{Parser, ProtocolError, write},
     services::clients::{Clients, ConnectionState, Disconnect, Endpoints, Session, Usage},
 };
@@ -45,43 +47,52 @@ pub(super) async fn serve(
     endpoints: Endpoints,
     ticket: Box<Ticket>,
 ) {
-    let clients = &env.services.clients;
-    let mut connection = Connection {
-        env,
-        budget,
-        session: clients.connect(endpoints),
-        socket: Socket::new(stream),
-        parser: Parser::new(env.cluster.settings.limits),
-        window: Window::default(),
-        next: 0,
-        protocol_error: None,
-        pipeline: Pipeline::new(env.cluster.replicas.groups()),
-        has_reported_backlog: false,
-        ticket: Some(ticket),
-    };
-    if !connection.is_unauthenticated() {
-        connection.ticket = None;
-    }
-    tracing::debug!(client = connection.session.id, peer = %connection.session.endpoints.peer, "connected");
+    let mut connection = Connection::new(env, budget, stream, endpoints);
+    connection.ticket = connection.is_unauthenticated().then_some(ticket);
     let result = connection.run().await;
-    let client = connection.session.id;
-    let peer = connection.session.endpoints.peer;
-    match result {
-        Ok(()) => tracing::debug!(client, "disconnected"),
-        Err(Failure::Io(error)) => tracing::debug!(client, %error, "connection lost"),
-        Err(Failure::Dropped(Disconnect::Killed)) => {
-            tracing::info!(client, %peer, "disconnected by CLIENT KILL");
+    connection.log_end(result);
+}
+
+/// Like [`serve`], for a client beyond the limit. It is refused once `lost` completes.
+pub(super) async fn serve_in_reserve(
+    env: Env<'_>,
+    budget: &Budget,
+    stream: Box<dyn Duplex>,
+    endpoints: Endpoints,
+    claim: &Claim,
+    lost: impl Future,
+) {
+    let mut connection = Connection::new(env, budget, stream, endpoints);
+    connection.claim = Some(claim);
+    let result = tokio::select! {
+        biased;
+        _ = lost => None,
+        result = connection.run() => Some(result),
+    };
+    claim.refuse(env);
+    let result = result.unwrap_or_else(|| connection.dismiss());
+    connection.log_end(result);
+}
+
+/// Whether a connection in the reserve may execute the command at `position`. If not, it has been answered.
+#[cold]
+fn admit(claim: &Claim, position: usize, pipeline: &mut Pipeline, io: &mut Io<'_>) -> bool {
+    match Purpose::of(io.parser.command(position, io.input), io.session.endpoints.listener) {
+        Purpose::Login => return true,
+        Purpose::Administration => {
+            if !io.env.services.auth.users.is_unauthenticated(io.session) {
+                claim.begin_command();
+            }
+            return true;
         }
-        Err(Failure::Dropped(Disconnect::PushLimit)) => {
-            clients.push_limit_disconnects.increment();
-            tracing::warn!(client, %peer, "disconnected a client that does not keep up with its subscriptions");
-        }
-        Err(Failure::Dropped(Disconnect::BufferLimit)) => {
-            clients.buffer_limit_disconnects.increment();
-            let buffered_bytes = connection.socket.backlog_bytes();
-            tracing::warn!(client, %peer, buffered_bytes, "disconnected a client that does not read its replies");
+        Purpose::Probe => {}
+        Purpose::Other => {
+            claim.refuse(io.env);
+            io.session.close();
         }
     }
+    pipeline.refuse(invalid!("{TOO_MANY_CLIENTS}"));
+    false
 }
 
 /// Why a connection did not close cleanly.
@@ -113,6 +124,8 @@ struct Connection<'a> {
     has_reported_backlog: bool,
     /// Until the client has logged in, a new one may take its place.
     ticket: Option<Box<Ticket>>,
+    /// Set if the client is beyond the limit.
+    claim: Option<&'a Claim>,
 }
 
 impl Drop for Connection<'_> {
@@ -124,6 +137,55 @@ impl Drop for Connection<'_> {
 }
 
 impl<'a> Connection<'a> {
+    fn new(env: Env<'a>, budget: &'a Budget, stream: Box<dyn Duplex>, endpoints: Endpoints) -> Self {
+        let session = env.services.clients.connect(endpoints);
+        tracing::debug!(client = session.id, peer = %endpoints.peer, "connected");
+        Self {
+            env,
+            budget,
+            session,
+            socket: Socket::new(stream),
+            parser: Parser::new(env.cluster.settings.limits),
+            window: Window::default(),
+            next: 0,
+            protocol_error: None,
+            pipeline: Pipeline::new(env.cluster.replicas.groups()),
+            has_reported_backlog: false,
+            ticket: None,
+            claim: None,
+        }
+    }
+
+    fn log_end(&self, result: Result<(), Failure>) {
+        let clients = &self.env.services.clients;
+        let client = self.session.id;
+        let peer = self.session.endpoints.peer;
+        match result {
+            Ok(()) => tracing::debug!(client, "disconnected"),
+            Err(Failure::Io(error)) => tracing::debug!(client, %error, "connection lost"),
+            Err(Failure::Dropped(Disconnect::Killed)) => {
+                tracing::info!(client, %peer, "disconnected by CLIENT KILL");
+            }
+            Err(Failure::Dropped(Disconnect::PushLimit)) => {
+                clients.push_limit_disconnects.increment();
+                tracing::warn!(client, %peer, "disconnected a client that does not keep up with its subscriptions");
+            }
+            Err(Failure::Dropped(Disconnect::BufferLimit)) => {
+                clients.buffer_limit_disconnects.increment();
+                let buffered_bytes = self.socket.backlog_bytes();
+                tracing::warn!(client, %peer, buffered_bytes, "disconnected a client that does not read its replies");
+            }
+        }
+    }
+
+    /// Sends the error of the limit, without waiting for the client.
+    fn dismiss(&mut self) -> Result<(), Failure> {
+        if !self.session.is_closed() {
+            write::error(&mut self.socket.replies.bytes, &format!("ERR {TOO_MANY_CLIENTS}"));
+        }
+        Ok(self.socket.try_flush()?)
+    }
+
     /// The state of a running command takes several kilobytes, which an idle connection frees with its buffers.
     async fn run(&mut self) -> Result<(), Failure> {
         loop {
@@ -168,6 +230,9 @@ impl<'a> Connection<'a> {
             // replies for writes, as unexecuted commands for reads.
             self.socket.replies.limit = self.socket.input.len();
             let is_done = !self.has_work() || reservation.while_executing(limit, pin!(self.execute())).await;
+            if let Some(claim) = self.claim {
+                claim.end_commands(handle.is_reading_backup.load(Relaxed));
+            }
             if let Some(shared) = self.pipeline.share_subscriptions(self.env) {
                 shared.await;
             }
@@ -287,7 +352,18 @@ impl<'a> Connection<'a> {
     /// Executes parsed commands while the reply buffer has capacity; returns whether no input is left.
     async fn execute(&mut self) -> bool {
         let Self {
-            env, budget, session, socket, parser, window, next, protocol_error, pipeline, ticket, ..
+            env,
+            budget,
+            session,
+            socket,
+            parser,
+            window,
+            next,
+            protocol_error,
+            pipeline,
+            ticket,
+            claim,
+            ..
         } = self;
         let Socket { stream, input, replies, .. } = socket;
         let mut io = Io { env: *env, session, parser, input, replies, stream: &**stream };
@@ -299,7 +375,9 @@ impl<'a> Connection<'a> {
                 }
                 io.try_flush();
             }
-            if !pipeline.push(*next, &mut io).await {
+            if claim.is_none_or(|claim| admit(claim, *next, pipeline, &mut io))
+                && !pipeline.push(*next, &mut io).await
+            {
                 return false;
             }
             *next += 1;

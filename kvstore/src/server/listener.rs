@@ -1,15 +1,19 @@
 //! Accepts Redis clients.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use paxos_transports::tcp::Evictable;
 use tokio::task::JoinSet;
 
-use super::{connection, instance::Server};
+use super::{
+    connection,
+    instance::Server,
+    reserve::{Claim, Eviction, RESERVED_CONNECTIONS, Refusals},
+};
 use crate::{
     coordinator::{RequestError, invalid},
-    net::ListenerSet,
+    net::{Accepted, ListenerSet, TOO_MANY_CLIENTS},
     services::clients::{Endpoints, Port},
 };
 
@@ -33,14 +37,18 @@ pub(crate) async fn serve(
     // By default, longer than a command waits for an election.
     let default_timeout = server.cluster.settings.request_timeout + Duration::from_secs(1);
     let mut connections = JoinSet::new();
+    let mut reserve = JoinSet::new();
+    let refusals = Arc::new(Refusals::default());
     let served = async {
         tokio::select! {
             biased;
-            () = accept(&server, ports, &mut connections) => {}
+            () = accept(&server, ports, &mut connections, &mut reserve, &refusals) => {}
+            () = refusals.report(server.env()) => {}
             _ = stop => {}
         }
         server.services.clients.stop();
         while connections.join_next().await.is_some() {}
+        while reserve.join_next().await.is_some() {}
     };
     tokio::select! {
         biased;
@@ -49,13 +57,21 @@ pub(crate) async fn serve(
     }
 }
 
-async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()>) {
+async fn accept(
+    server: &Arc<Server>,
+    ports: Ports,
+    connections: &mut JoinSet<()>,
+    reserve: &mut JoinSet<()>,
+    refusals: &Arc<Refusals>,
+) {
     let services = &server.services;
     let unauthenticated = Evictable::default();
+    let unknown = Evictable::default();
     loop {
         let (accepted, port) = tokio::select! {
             biased;
             Some(_) = connections.join_next() => continue,
+            Some(_) = reserve.join_next() => continue,
             accepted = ports.sentinel.accept() => (accepted, Port::Sentinel),
             accepted = ports.data.accept() => (accepted, Port::Data),
         };
@@ -76,14 +92,19 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
             is_public: port == Port::Sentinel && ports.is_sentinel_public,
             fd: incoming.descriptor(),
         };
-        let rejection = if services.auth.users.are_protected() && !endpoints.is_local() {
-            Some(RequestError::ProtectedMode)
-        } else {
-            free_slot(connections, &unauthenticated, services.tuning.client_limit()).await.err()
-        };
-        if let Some(error) = rejection {
+        if services.auth.users.are_protected() && !endpoints.is_local() {
             services.metrics.refused_clients.increment();
-            incoming.reject(format!("-{error}\r\n").as_bytes());
+            reject(&*incoming, &RequestError::ProtectedMode);
+            continue;
+        }
+        if !free_slot(connections, &unauthenticated, services.tuning.client_limit()).await {
+            if port == Port::Data && free_slot(reserve, &unknown, RESERVED_CONNECTIONS as u64).await {
+                let (claim, eviction) = Claim::new(&unknown, peer.ip(), Arc::clone(refusals));
+                reserve.spawn(serve_in_reserve(Arc::clone(server), incoming, endpoints, claim, eviction));
+            } else {
+                refusals.count(server.env());
+                reject(&*incoming, &invalid!("{TOO_MANY_CLIENTS}"));
+            }
             continue;
         }
         incoming.configure(services.tuning.keepalive_seconds.get());
@@ -100,16 +121,43 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
     }
 }
 
-async fn free_slot(
-    connections: &mut JoinSet<()>,
-    unauthenticated: &Evictable,
-    limit: u64,
-) -> Result<(), RequestError> {
+fn reject(incoming: &dyn Accepted, error: &RequestError) {
+    incoming.reject(format!("-{error}\r\n").as_bytes());
+}
+
+async fn serve_in_reserve(
+    server: Arc<Server>,
+    incoming: Box<dyn Accepted>,
+    endpoints: Endpoints,
+    claim: Claim,
+    eviction: Eviction,
+) {
+    let env = server.env();
+    let mut lost = pin!(claim.lost(eviction));
+    incoming.configure(server.services.tuning.keepalive_seconds.get());
+    let established = tokio::select! {
+        biased;
+        established = incoming.establish() => established,
+        () = &mut lost => return claim.refuse(env),
+    };
+    match established {
+        Ok(stream) => {
+            connection::serve_in_reserve(env, &server.budget, stream, endpoints, &claim, lost).await;
+        }
+        Err(error) => server.cluster.directory.tls().record_failed_handshake(endpoints.peer, &error),
+    }
+}
+
+/// Returns false if `limit` connections remain, none of which can be evicted.
+async fn free_slot(connections: &mut JoinSet<()>, evictable: &Evictable, limit: u64) -> bool {
     while connections.len() as u64 >= limit {
         if connections.try_join_next().is_none() {
-            unauthenticated.evict().await.ok_or_else(|| invalid!("max number of clients reached"))?;
+            if evictable.evict().await.is_none() {
+                // The candidates may have left meanwhile.
+                return connections.try_join_next().is_some() && (connections.len() as u64) < limit;
+            }
             connections.join_next().await;
         }
     }
-    Ok(())
+    true
 }

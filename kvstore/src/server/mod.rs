@@ -12,6 +12,7 @@ mod listener;
 pub(crate) mod loading;
 mod pause;
 mod pipeline;
+mod reserve;
 mod retry;
 mod role;
 mod sentinel;
@@ -27,6 +28,7 @@ pub(crate) use self::{
     handlers::TABLE,
     instance::Server,
     listener::{Ports, serve as serve_clients},
+    reserve::RESERVED_CONNECTIONS,
 };
 #[doc(hidden)]
 pub use crate::compat::server::*;

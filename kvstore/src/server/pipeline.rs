@@ -272,6 +272,11 @@ impl Pipeline {
         None
     }
 
+    /// Answers a command with `error`, without looking at it.
+    pub(super) fn refuse(&mut self, error: RequestError) {
+        self.pending.push(Pending::Rejected(error));
+    }
+
     /// Drops a command whose client has left, with the batch before it. Returns true, like [`push`](Self::push).
     fn abandon(&mut self, spec: &CommandSpec, io: &mut Io<'_>) -> bool {
         io.env.services.stats.count_rejection(spec);

@@ -138,6 +138,8 @@ kinds! {
     FilesUnreadable = "files_unreadable", Critical;
     /// The node takes no traffic, whatever the condition of its replicas.
     NotReady = "not_ready", Notice;
+    /// The node refuses clients, because it has as many as it may.
+    ClientLimit = "client_limit", Warning;
     /// Clients need no password, although they probably should.
     NoPassword = "no_password", Warning;
     /// For a program's own alarms.
