@@ -18,7 +18,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 
 use super::{
     address::{TLS_SCHEME, redact},
-    error_code::ErrorCode,
+    error_code::{ErrorCode, TOO_MANY_CLIENTS},
     login::{Login, default_login, split_login},
     tls,
 };
@@ -48,8 +48,12 @@ pub enum ClientError {
 impl ClientError {
     /// The prefix of the server's reply, if the server rejected the login.
     pub fn code(&self) -> Option<ErrorCode> {
+        self.login_reply().map(ErrorCode::of)
+    }
+
+    fn login_reply(&self) -> Option<&str> {
         let Self::Connect { cause, .. } = self else { return None };
-        cause.get_ref()?.downcast_ref().map(|LoginRejected(reply)| ErrorCode::of(reply))
+        cause.get_ref()?.downcast_ref().map(|LoginRejected(reply)| &**reply)
     }
 }
 
@@ -73,13 +77,29 @@ impl CallError {
             Self::Json(_) => Some(ErrorCode::Other),
         }
     }
+
+    /// Whether the node has refused the connection, before the handshake, or in reply to the login or the first command.
+    fn is_client_limit(&self) -> bool {
+        let reply = match self {
+            Self::Client(ClientError::Connect { cause, .. })
+                if cause.get_ref().and_then(|it| it.downcast_ref::<HandshakeRefused>()).is_some() =>
+            {
+                return true;
+            }
+            Self::Client(error) => error.login_reply(),
+            Self::Reply(reply) => Some(&**reply),
+            Self::Json(_) => None,
+        };
+        reply.and_then(|reply| reply.strip_prefix("ERR ")) == Some(TOO_MANY_CLIENTS)
+    }
 }
 
-/// The message of `error`, with advice if it concerns the login.
+/// The message of `error`, with advice if it concerns the login or the limit on clients.
 pub(crate) fn explain(error: &CallError) -> String {
     let advice = match error.code() {
         Some(ErrorCode::NoAuth) => "set --password-file FILE or KVSTORE_PASSWORD, and --user if needed",
         Some(ErrorCode::WrongPass) => "check --user, and --password-file or KVSTORE_PASSWORD",
+        _ if error.is_client_limit() => "close connections to the node, or raise its --max-clients",
         _ => return error.to_string(),
     };
     format!("{}: {advice}", error.to_string().trim_end_matches('.'))
@@ -96,6 +116,7 @@ impl From<CallError> for CallFailure {
             (_, Some(ErrorCode::WrongPass)) => FailureKind::WrongPassword,
             (_, Some(ErrorCode::NoPerm)) => FailureKind::PermissionDenied,
             (_, Some(ErrorCode::Unavailable)) => FailureKind::Unavailable,
+            _ if error.is_client_limit() => FailureKind::ClientLimit,
             // This includes other errors during the login, which another node may accept.
             (CallError::Client(_), _) => FailureKind::Unreachable,
             _ => FailureKind::Rejected,
@@ -113,6 +134,21 @@ pub(crate) fn from_json<T: DeserializeOwned>(reply: Value) -> Result<T, CallErro
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct LoginRejected(String);
+
+/// A node cannot send its error before the TLS handshake, so it closes the connection if it has no place for one.
+#[derive(Debug, thiserror::Error)]
+#[error("the node has closed the connection before the TLS handshake, as it does at its limit on clients")]
+struct HandshakeRefused;
+
+impl HandshakeRefused {
+    fn detect(error: io::Error) -> io::Error {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        match error.kind() {
+            kind @ (BrokenPipe | ConnectionReset | UnexpectedEof) => io::Error::new(kind, Self),
+            _ => error,
+        }
+    }
+}
 
 /// A connection to one server.
 #[derive(Debug)]
@@ -207,7 +243,9 @@ impl Connection<Stream> {
         let _ = socket.set_nodelay(true);
         let stream = match (tls_address, tls::certificates()) {
             (None, _) => socket.into(),
-            (Some(_), Some(certificates)) => certificates.connect(socket, host(address)).await?,
+            (Some(_), Some(certificates)) => {
+                certificates.connect(socket, host(address)).await.map_err(HandshakeRefused::detect)?
+            }
             (Some(_), None) => return Err(io::Error::other("TLS needs --tls-ca FILE, the CAs to trust")),
         };
         let mut connection = Self(FramedRead::new(stream, ReplyDecoder));

@@ -7,6 +7,7 @@ mod backup;
 mod bench;
 #[cfg(feature = "tls")]
 mod certificates;
+mod client_limit;
 mod command_line;
 mod demo;
 mod embedding;

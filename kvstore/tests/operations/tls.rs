@@ -86,6 +86,18 @@ fn tool(name: &str, args: &[&str]) -> Option<Output> {
 }
 
 #[test]
+fn operators_are_served_over_tls_at_the_limit_of_clients() {
+    let served = Served::start(&[]);
+    let [flag, authority] = served.authority();
+    let mut holder = served.cluster.connect(1);
+    for (setting, login) in [(["maxclients", "1"], ""), (["requirepass", "secret"], ":secret@")] {
+        redis::cmd("CONFIG").arg("SET").arg(&setting).exec(&mut holder).expect("a setting");
+        let endpoint = format!("rediss://{login}{HOST}:{}", served.resp);
+        crate::client_limit::only_operators_are_served(&["--endpoints", &endpoint, &flag, &authority]);
+    }
+}
+
+#[test]
 fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error() {
     let served = Served::start(&[]);
     let trust = served.authority();

@@ -47,8 +47,10 @@ pub async fn with_failover<'a, T, F: Future<Output = Result<T, CallFailure>>>(
         };
         match error.kind {
             FailureKind::Unavailable => reply = Some(Failure::new(Exit::NoQuorum, error)),
-            // Nodes differ while a password is being changed.
-            FailureKind::WrongPassword => reply = reply.or(Some(Failure::error(error))),
+            // Nodes differ in their clients, and while a password is being changed.
+            FailureKind::WrongPassword | FailureKind::ClientLimit => {
+                reply = reply.or(Some(Failure::error(error)));
+            }
             _ if error.is_reply() => return Err(Failure::error(error)),
             FailureKind::TimedOut | FailureKind::Disconnected if writes => {
                 return Err(Failure::error(format!("{error}; the command may have been executed")));

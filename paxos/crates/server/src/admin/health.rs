@@ -42,6 +42,11 @@ impl Verdict {
     }
 
     pub(crate) fn of_nodes(program: Program, reports: &[Diagnosis<'_>]) -> Self {
+        Self::with_refusals(program, reports, &[])
+    }
+
+    /// The nodes in `refusing` have sent no report because of their limit on clients.
+    pub(crate) fn with_refusals(program: Program, reports: &[Diagnosis<'_>], refusing: &[u64]) -> Self {
         let has_members = reports.iter().any(|report| report.groups.iter().any(is_member));
         if let Some(removed) = reports.first().filter(|it| !has_members && !it.groups.is_empty()) {
             let text = format!(
@@ -54,7 +59,8 @@ impl Verdict {
         let voters: Vec<_> = groups.values().filter_map(|replicas| Voters::of(reports, replicas)).collect();
         // The cluster tolerates no more failures than any of its groups.
         let spare = voters.iter().map(Voters::spare).min().unwrap_or_default();
-        let assessed = voters.iter().map(|group| (group.assess(program, spare), Reverse(group.spare())));
+        let assessed =
+            voters.iter().map(|group| (group.assess(program, spare, refusing), Reverse(group.spare())));
         let worst = assessed.max_by_key(|((health, _), spare)| (*health, *spare)).map(|(worst, _)| worst);
         if let Some(text) = groups.values().find_map(|replicas| lost_majority(program, reports, replicas)) {
             return Self { health: Health::Down, text };
@@ -238,7 +244,7 @@ impl<'a> Voters<'a> {
     }
 
     /// `spare` is that of the whole cluster.
-    fn assess(&self, program: Program, spare: usize) -> (Health, String) {
+    fn assess(&self, program: Program, spare: usize, refusing: &[u64]) -> (Health, String) {
         let Self { replicas, newest, all, down, unreachable, behind, unserved, .. } = self;
         let (all, needed, up) = (*all, all / 2 + 1, all - down.len());
         let status = format!("{up} of {all} voters {} up", if up == 1 { "is" } else { "are" });
@@ -247,6 +253,7 @@ impl<'a> Voters<'a> {
             1 => "1 failure is tolerated".to_owned(),
             spare => format!("{spare} failures are tolerated"),
         };
+        let refusing: Vec<_> = unreachable.iter().copied().filter(|node| refusing.contains(node)).collect();
         if all == 0 {
             (Health::Warning, "the nodes know no voters yet: they are joining a cluster".into())
         } else if up < needed {
@@ -279,6 +286,10 @@ impl<'a> Voters<'a> {
                 format!(", and wait for {}", list(behind, "and"))
             };
             (Health::Warning, format!("degraded, {status} and {tolerance}: {}{wait}", self.remedy("and")))
+        } else if !refusing.is_empty() {
+            let nodes = list(&refusing, "and");
+            let advice = "check the number of clients there, and close some or raise --max-clients";
+            (Health::Warning, format!("{status}, but new connections are refused by {nodes}: {advice}"))
         } else if !unreachable.is_empty() {
             let nodes = list(unreachable, "and");
             let advice = format!(

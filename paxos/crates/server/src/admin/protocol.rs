@@ -65,6 +65,8 @@ pub enum FailureKind {
     Unavailable,
     /// Any other error from the node.
     Rejected,
+    /// The node has refused the connection, because it has too many clients. Another one may succeed.
+    ClientLimit,
 }
 
 impl CallFailure {

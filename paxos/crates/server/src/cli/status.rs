@@ -33,6 +33,7 @@ fn error_state(error: &CallFailure) -> &'static str {
         FailureKind::WrongPassword => "wrong password",
         FailureKind::PermissionDenied => "permission denied",
         FailureKind::Unavailable => "not ready",
+        FailureKind::ClientLimit => "refuses clients",
         _ if error.is_reply() => "error",
         _ => "unreachable",
     }
@@ -89,7 +90,10 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
                 };
                 notes.extend(problems(&shown));
             }
-            Err(error) => nodes.row([&member_at(answers, endpoint), endpoint, error_state(error)]),
+            Err(error) => {
+                let node = member_at(answers, endpoint).map_or("-".into(), |node| node.to_string());
+                nodes.row([&node, endpoint, error_state(error)]);
+            }
         }
     }
     for (node, state) in witnesses::states(&diagnoses) {
@@ -142,13 +146,19 @@ fn without_rebuild_advice(program: Program, diagnosis: &Diagnosis<'_>) -> Report
     report
 }
 
-/// The ID of the member that the other nodes know at `endpoint`, or `-`.
-fn member_at(answers: &[Answer], endpoint: &str) -> String {
+/// The ID of the member that the other nodes know at `endpoint`.
+fn member_at(answers: &[Answer], endpoint: &str) -> Option<u64> {
     let address = endpoint.trim_end_matches('/').rsplit(['/', '@']).next();
     let mut members = reports(answers).flat_map(|report| &report.groups).flat_map(|group| &group.members);
-    members
-        .find(|member| member.resp.as_deref() == address)
-        .map_or("-".into(), |member| member.id.to_string())
+    members.find(|member| member.resp.as_deref() == address).map(|member| member.id)
+}
+
+/// The members that are at their limit on clients.
+fn refusing(answers: &[Answer]) -> Vec<u64> {
+    let refused = answers
+        .iter()
+        .filter(|(_, answer)| answer.as_ref().is_err_and(|it| it.kind == FailureKind::ClientLimit));
+    refused.filter_map(|(endpoint, _)| member_at(answers, endpoint)).collect()
 }
 
 fn node_row(endpoint: &str, report: &Report) -> [String; 9] {
@@ -285,7 +295,7 @@ pub(super) async fn run(
         let answers = client.ask_cluster().await;
         let failure = failure(&answers).or_else(|| second_cluster(&answers));
         let program = client.protocol.program();
-        let verdict = Verdict::of_nodes(program, &diagnose(program, &answers));
+        let verdict = Verdict::with_refusals(program, &diagnose(program, &answers), &refusing(&answers));
         let text = match options.output {
             OutputFormat::Table => {
                 format!(
