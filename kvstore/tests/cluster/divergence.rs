@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    os::unix::net::UnixDatagram,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -10,7 +11,7 @@ use std::{
 use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 use paxos::{Accepted, ClusterId, EntryKind, GroupId, NodeId, WriteBatch, WriteOp, storage::Owner};
 use paxos_backends::Backend;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Reads the cluster ID of a data directory.
 fn cluster_of(directory: &Path) -> ClusterId {
@@ -20,22 +21,21 @@ fn cluster_of(directory: &Path) -> ClusterId {
     ClusterId(cluster.expect("the identity names the cluster"))
 }
 
-/// Changes the last byte of the last command entry in a group's log. The store writes it with a valid
-/// checksum.
-pub(crate) async fn alter(directory: &Path, node: u64, group: GroupId) {
+/// Changes the first occurrence of `value` in a group's log, which the store writes with a valid checksum. A later command
+/// must overwrite that value: otherwise a repair of the state may precede the quarantine.
+pub(crate) async fn alter(directory: &Path, node: u64, group: GroupId, value: &str) {
     let owner = Owner { cluster: cluster_of(directory), node: NodeId(node) };
     let mut store = paxos_backends::open(Backend::Wal, directory, owner).expect("the store opens");
     let recovered = store.recover().await.expect("the store is intact");
-    for slot in recovered.groups[&group].index.keys().rev() {
+    for slot in recovered.groups[&group].index.keys() {
         let mut held = store.read(group, *slot..slot.next(), 0).await.expect("the slot is intact");
         let Some((slot, Accepted { ballot, mut entry })) = held.pop() else {
             continue;
         };
-        if entry.kind != EntryKind::Commands {
-            continue;
-        }
+        let found = entry.payload.windows(value.len()).position(|it| it == value.as_bytes());
+        let Some(position) = found.filter(|_| entry.kind == EntryKind::Commands) else { continue };
         let mut payload = entry.payload.to_vec();
-        *payload.last_mut().expect("the payload is not empty") ^= 1;
+        payload[position + value.len() - 1] ^= 1;
         entry.payload = payload.into();
         let accept = WriteOp::Accept { group, slot, ballot, entry };
         let batch = WriteBatch { sync: true, ops: vec![accept] };
@@ -43,7 +43,7 @@ pub(crate) async fn alter(directory: &Path, node: u64, group: GroupId) {
         store.close().await.expect("the store closes");
         return;
     }
-    panic!("the log of group {group} holds no commands");
+    panic!("the log of group {group} lacks {value}");
 }
 
 fn group_of(status: &Value, group: usize) -> &Value {
@@ -85,12 +85,13 @@ fn until_both_have_applied_the_same(cluster: &Cluster) {
 #[test]
 fn a_node_with_an_altered_log_is_quarantined_until_its_disk_is_wiped() {
     let mut cluster = Cluster::start(3, &["--groups", "2", "--storage", "wal"]);
+    write(&cluster, 1, 0);
     write(&cluster, 1, 1);
     until_both_have_applied_the_same(&cluster);
 
     cluster.terminate(3);
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    runtime.block_on(alter(&cluster.data_dir(3), 3, GroupId(0)));
+    runtime.block_on(alter(&cluster.data_dir(3), 3, GroupId(0), "round 0"));
     cluster.start_node(3);
     let status = until(&cluster, 3, "n3 is quarantined", |status| {
         let why = group_of(status, 0)["out_of_sync"].as_str().unwrap_or_default();
@@ -102,11 +103,27 @@ fn a_node_with_an_altered_log_is_quarantined_until_its_disk_is_wiped() {
     write(&cluster, 1, 2);
 
     cluster.terminate(3);
+    let socket = cluster.directory.path().join("notify");
+    let supervisor = UnixDatagram::bind(&socket).unwrap();
+    let variable = format!("NOTIFY_SOCKET={}", socket.display());
+    cluster.wrapper = vec!["env", variable.leak(), "WATCHDOG_USEC=300000"];
     cluster.start_node(3);
-    until(&cluster, 3, "the quarantine survives a restart", |status| {
-        let why = group_of(status, 0)["out_of_sync"].as_str().unwrap_or_default();
-        why.contains("quarantined")
+    cluster.wrapper.clear();
+    let status = until(&cluster, 3, "the quarantine survives a restart", |status| {
+        status["conditions"] == json!({"0": {"name": "quarantined"}})
     });
+    assert_eq!(status["alarm_details"][0]["kind"], "quarantined", "{status}");
+    let probe = |path| http::get(cluster.http[2], path).unwrap().status;
+    assert_eq!(["/livez", "/livez?restart", "/readyz"].map(probe), [503, 200, 503]);
+    supervisor.set_read_timeout(Some(kvstore_testkit::TIMEOUT)).unwrap();
+    let notifications = std::iter::repeat_with(|| {
+        let mut buffer = [0; 256];
+        let length = supervisor.recv(&mut buffer).expect("the node keeps feeding the watchdog");
+        String::from_utf8_lossy(&buffer[..length]).into_owned()
+    });
+    let in_quarantine = notifications.take(10_000).skip_while(|it| !it.contains("quarantined"));
+    assert_eq!(in_quarantine.filter(|it| it.starts_with("WATCHDOG=1")).take(3).count(), 3);
+    drop(supervisor);
 
     cluster.terminate(3);
     fs::remove_dir_all(cluster.data_dir(3)).expect("the data directory is removed");
@@ -118,11 +135,12 @@ fn a_node_with_an_altered_log_is_quarantined_until_its_disk_is_wiped() {
 #[test]
 fn with_automatic_membership_a_quarantined_node_rebuilds_itself_and_keeps_its_old_data() {
     let mut cluster = Cluster::start(3, &["--storage", "wal", "--cluster-id", "shop"]);
+    write(&cluster, 1, 0);
     write(&cluster, 1, 1);
     until_both_have_applied_the_same(&cluster);
     cluster.terminate(3);
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    runtime.block_on(alter(&cluster.data_dir(3), 3, GroupId(0)));
+    runtime.block_on(alter(&cluster.data_dir(3), 3, GroupId(0), "round 0"));
 
     let flags = format!("--voters 3 --discover {} --peer {}", cluster.peer(1), cluster.peer(3));
     cluster.flags.extend(flags.split(' ').map(String::from));

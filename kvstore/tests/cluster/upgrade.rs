@@ -496,6 +496,59 @@ fn no_shard_is_raised_while_any_node_runs_an_older_release() {
 
 #[cfg(feature = "wal")]
 #[test]
+fn the_status_of_either_release_understands_the_nodes_of_the_other() {
+    let Some(released) = released(LAST) else { return };
+    let programs = [released.as_path(), Path::new(program())];
+    for server in programs {
+        let mut cluster = Mixed::start(server, "wal");
+        let endpoints: Vec<_> = (1..=3).map(|node| cluster.address(1, node)).collect();
+        let expect = |code: i32, headline: &str, advises_rebuild: bool| {
+            for client in programs {
+                eventually(headline, || {
+                    let output =
+                        Command::new(client).args(["status", "--endpoints", &endpoints.join(",")]).output();
+                    let output = output.expect("status runs");
+                    let text = String::from_utf8_lossy(&output.stdout)
+                        .split_whitespace()
+                        .collect::<Vec<_>>()
+                        .join(" ");
+                    let is_right = output.status.code() == Some(code)
+                        && text.starts_with(headline)
+                        && text.contains("start it empty") == advises_rebuild;
+                    if is_right {
+                        Ok(())
+                    } else {
+                        Err(format!("{}: {}: {text}", client.display(), output.status))
+                    }
+                });
+            }
+        };
+        for value in ["first value", "second value"] {
+            let () = cluster.ask(1, cmd("SET").arg("key").arg(value));
+        }
+        cluster.replicas_agree();
+        expect(0, "3 of 3 voters are up, 1 failure is tolerated NODE", false);
+
+        cluster.stop(3);
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        runtime.block_on(crate::divergence::alter(
+            &cluster.directory.path().join("node-3"),
+            3,
+            paxos::GroupId(0),
+            "first value",
+        ));
+        cluster.run(3, server, &[]);
+        expect(0, "degraded, 2 of 3 voters are up", true);
+
+        cluster.kill(2);
+        std::fs::remove_dir_all(cluster.directory.path().join("node-2")).unwrap();
+        cluster.run(2, server, &[]);
+        expect(4, "no majority can return in group 0", false);
+    }
+}
+
+#[cfg(feature = "wal")]
+#[test]
 fn catching_up_works_with_the_last_release() {
     each_catches_up_from_the_other_by_log_and_by_snapshot(LAST);
 }

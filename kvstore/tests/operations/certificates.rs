@@ -10,14 +10,15 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
-/// A directory with `ca.crt`, which is self-signed, names the host, and expires in 20 days.
+/// A directory with `ca.crt`, which is self-signed, names the host, and has 20 of its 365 days left.
 struct Files(tempfile::TempDir);
 
 impl Files {
     fn new() -> Option<Self> {
-        let files = has_tool("openssl").then(|| Self(tempfile::tempdir().unwrap()))?;
+        let files =
+            (has_tool("openssl") && has_tool("faketime")).then(|| Self(tempfile::tempdir().unwrap()))?;
         files.shell(&format!(
-            "openssl req -x509 {NEW_KEY} -keyout ca.key -out ca.crt -days 20 -subj /CN=ca \
+            "faketime -f -345d openssl req -x509 {NEW_KEY} -keyout ca.key -out ca.crt -days 365 -subj /CN=ca \
              -addext subjectAltName=IP:{HOST}"
         ));
         Some(files)

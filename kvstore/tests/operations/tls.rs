@@ -304,11 +304,31 @@ fn a_tls_fault_precedes_the_alarm_for_the_link_that_it_breaks() {
 
 #[test]
 fn config_check_warns_of_a_certificate_or_ca_that_expires_soon() {
-    for (days, expected) in [("90", [false, false]), ("20", [false, true]), ("3", [true, true])] {
+    if !has_tool("faketime") {
+        return;
+    }
+    for (days, age, expected) in [
+        ("1", "-0d", [false, false]),
+        ("365", "-275d", [false, false]),
+        ("365", "-345d", [false, true]),
+        ("365", "-362d", [true, true]),
+    ] {
         let directory = tempfile::tempdir().expect("a directory");
         let set = directory.path().join("set").display().to_string();
         let file = directory.path().join("kvstore.toml");
-        assert!(run(&["certs", &set, "--nodes", &HOST.to_string(), "--days", days]).status.success());
+        let mut certs = Command::new("faketime");
+        certs.args([
+            "-f",
+            age,
+            kvstore_testkit::program(),
+            "certs",
+            &set,
+            "--nodes",
+            &HOST.to_string(),
+            "--days",
+            days,
+        ]);
+        assert!(certs.output().expect("faketime runs").status.success());
         let settings = format!(
             "id = 1\ncluster = '1={HOST}:1'\ntls-peers = 'require'\ntls-ca = '{set}/ca.crt'\n\
              tls-cert = '{set}/node-1.crt'\ntls-key = '{set}/node-1.key'"

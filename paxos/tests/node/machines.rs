@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use paxos::{
     Chosen, Group, GroupId, MachineError, MemorySnapshots, Node, Read, Slot, SnapshotError, StateMachine,
-    node::Config,
+    alarm::AlarmKind,
+    node::{Condition, Config},
     typed::{Typed, TypedError, TypedGroup, TypedStateMachine, encode_command},
 };
 use serde::{Deserialize, Serialize};
@@ -127,7 +128,7 @@ async fn forgetful() -> (Node, Group) {
 
 #[tokio::test(start_paused = true)]
 async fn the_log_is_not_trimmed_until_a_snapshot_round_trips() {
-    let (_node, group) = forgetful().await;
+    let (node, group) = forgetful().await;
     let typed = TypedGroup::<Forgetful>::new(group.clone());
     for _ in 0..100 {
         typed.propose_within(&1, Duration::from_secs(9)).await.unwrap();
@@ -137,12 +138,17 @@ async fn the_log_is_not_trimmed_until_a_snapshot_round_trips() {
     let status = group.status().await;
     assert!(status.snapshots_off.unwrap().contains("cannot be read back"));
     assert_eq!((status.replica.snapshot, status.replica.trimmed), (Slot::ZERO, Slot::ZERO));
-    assert!(group.metrics().alarms.get() >= 4);
+    assert_eq!(group.metrics().alarms.get(), 1);
+    let kinds = || group.alarms().list().iter().map(|alarm| alarm.kind).collect::<Vec<_>>();
+    assert_eq!(kinds(), [AlarmKind::SnapshotsFail]);
+    assert!(
+        node.prometheus().contains(r#"paxos_alarm{group="1",kind="snapshots_fail",severity="warning"} 1"#)
+    );
 
     typed.propose(&0).await.unwrap();
     group.save_snapshot().await.unwrap();
     let status = group.status().await;
-    assert_eq!(status.snapshots_off, None);
+    assert_eq!((status.snapshots_off, kinds()), (None, Vec::new()));
     assert!(status.replica.snapshot > Slot(100) && status.halted.is_none());
 }
 
@@ -170,6 +176,10 @@ async fn wait_halted_returns_when_the_machine_or_the_disk_fails_or_the_node_stop
     let why = halted.await.unwrap();
     assert!(why.starts_with("state machine failed: asked to fail (while applying slot "), "{why}");
     assert_eq!(group.wait_halted().await, why, "also after the halt");
+    let kinds: Vec<_> = group.alarms().list().iter().map(|alarm| alarm.kind).collect();
+    assert_eq!(kinds, [AlarmKind::Halted, AlarmKind::PoisonCommand]);
+    assert!(group.condition().needs_restart());
+    assert_eq!((other.condition(), other.alarms().list()), (Condition::Serving, Vec::new()));
 
     disk.fail(crate::doubles::Fault::Broken);
     other.propose(text("a")).await.unwrap_err();

@@ -155,11 +155,11 @@ fn a_full_cache_replaces_a_lost_node_by_evicting() {
 #[test]
 fn a_quarantined_replica_is_rebuilt_and_its_data_is_kept() {
     let mut cluster = sharded::start(&["--storage", "wal"]);
-    fill(&cluster, 100);
+    (0..2).for_each(|_| fill(&cluster, 100));
     let node = voters(&cluster, 1).unwrap()[&3][0];
     assert!(cluster.terminate(node).success());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(alter(&cluster.data_dir(node), node as u64, GroupId(3)));
+    runtime.block_on(alter(&cluster.data_dir(node), node as u64, GroupId(3), &"0".repeat(100)));
     cluster.start_node(node);
     expect(&cluster, node, "status", "was quarantined and rebuilt");
     settle(&cluster, &[1, 2, 3, 4, 5]);
