@@ -22,8 +22,8 @@ pub(super) struct Incidents(BTreeMap<Option<NodeId>, Incident>);
 
 struct Incident {
     at: Time,
-    /// `None` if the peer was no member.
-    disk: Option<Option<StorageId>>,
+    /// `None` if the peer was no member, or had no recorded disk.
+    disk: Option<StorageId>,
     text: String,
 }
 
@@ -91,8 +91,8 @@ impl Incidents {
     }
 }
 
-fn disk_of(group: &GroupView, peer: Option<NodeId>) -> Option<Option<StorageId>> {
-    Some(group.membership.member(peer?)?.storage)
+fn disk_of(group: &GroupView, peer: Option<NodeId>) -> Option<StorageId> {
+    group.membership.member(peer?)?.storage
 }
 
 /// Raises and ends the alarms whose causes are part of the status.

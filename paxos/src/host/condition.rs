@@ -33,23 +33,23 @@ pub enum Condition {
     Quarantined,
 }
 
-/// What a request needs from a replica, from least to most.
+/// The state that a request needs, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
     /// A state that clients may see.
-    AnyState,
+    Any,
     /// One that keeps up with the log, at least soon.
-    RecentState,
+    Recent,
     /// One that applies commands now.
-    LatestState,
+    Latest,
 }
 
 impl Condition {
     pub(crate) const fn admits(self, need: Need) -> bool {
         match self {
             Self::Serving => true,
-            Self::Waiting => !matches!(need, Need::LatestState),
-            Self::Paused => matches!(need, Need::AnyState),
+            Self::Waiting => !matches!(need, Need::Latest),
+            Self::Paused => matches!(need, Need::Any),
             Self::Standby { .. } | Self::Withheld | Self::Halted { .. } | Self::Quarantined => false,
         }
     }
@@ -107,9 +107,9 @@ mod tests {
         ];
         for (condition, expected, advice) in table {
             let columns = [
-                ("stale", condition.admits(Need::AnyState)),
-                ("bounded", condition.admits(Need::RecentState)),
-                ("latest", condition.admits(Need::LatestState)),
+                ("stale", condition.admits(Need::Any)),
+                ("bounded", condition.admits(Need::Recent)),
+                ("latest", condition.admits(Need::Latest)),
                 ("leads", condition.may_lead()),
                 ("ready", condition.may_be_ready()),
                 ("running", condition.is_running()),

@@ -119,7 +119,7 @@ impl GroupView {
     /// Whether clients may see the state.
     #[inline]
     pub(super) fn is_visible(&self) -> bool {
-        self.health.condition().admits(Need::AnyState)
+        self.health.condition().admits(Need::Any)
     }
 
     /// What a client is told if the replica's condition does not admit its request.

@@ -757,10 +757,10 @@ impl Parts {
 fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'static>> {
     let need = match request {
         Request::Propose { .. } | Request::Read { read: Read::Linearizable | Read::Lease, .. } => {
-            Need::LatestState
+            Need::Latest
         }
-        Request::Read { read: Read::Bounded { .. }, .. } => Need::RecentState,
-        Request::Read { read: Read::Stale { .. }, .. } => Need::AnyState,
+        Request::Read { read: Read::Bounded { .. }, .. } => Need::Recent,
+        Request::Read { read: Read::Stale { .. }, .. } => Need::Any,
         _ => return None,
     };
     let query = if let Request::Read { query, .. } = request { Some(query) } else { None };
@@ -768,10 +768,10 @@ fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'stat
         return Some(Answer::Stopped("this node is a witness, which has no state; use another node".into()));
     }
     // The node's own tasks may still look at the state.
-    if need == Need::AnyState && matches!(query, Some(Query::Inspect(_))) {
+    if need == Need::Any && matches!(query, Some(Query::Inspect(_))) {
         return None;
     }
-    let needs_leader = query.is_some() && need > Need::AnyState;
+    let needs_leader = query.is_some() && need > Need::Any;
     cx.group
         .refusal(need)
         .map(Answer::Stopped)

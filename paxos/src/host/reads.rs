@@ -371,7 +371,7 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
     let holds = |ballot| is_still_held(cx.replica.lease(), ballot, now);
     let refusal = match &result {
         Err(Failure::Error(error)) if error.is_local() => Some(error.0.clone()),
-        _ => cx.group.refusal(Need::AnyState).filter(|_| !query.is_inspection()),
+        _ => cx.group.refusal(Need::Any).filter(|_| !query.is_inspection()),
     };
     if let Some(why) = refusal {
         cx.io.answer(caller, Answer::Stopped(why));

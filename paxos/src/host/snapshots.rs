@@ -135,7 +135,7 @@ impl Snapshots {
         if let Some(why) = self.off.clone() {
             return Some(SnapshotError::Off(why));
         }
-        if let Some(why) = cx.group.refusal(Need::RecentState) {
+        if let Some(why) = cx.group.refusal(Need::Recent) {
             return Some(SnapshotError::Stopped(why));
         }
         // The machine may persist its own state, at a slot that log replay has not reached yet.
