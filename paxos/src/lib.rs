@@ -105,6 +105,8 @@ extern crate std;
 pub mod address_book;
 #[cfg(feature = "runtime")]
 pub mod alarm;
+#[doc(hidden)]
+pub mod cause;
 #[cfg(feature = "runtime")]
 mod cluster;
 pub mod core;

@@ -8,11 +8,10 @@ mod forward;
 mod interface;
 #[doc(hidden)]
 pub mod interpreter;
+mod marker;
 mod persistent;
 
 pub(crate) use self::comparison::Digests;
-#[cfg(feature = "runtime")]
-pub(crate) use self::comparison::{Contents, Visit};
 pub use self::{
     command::{ApplyCommand, Chosen},
     comparison::DigestSource,
@@ -20,4 +19,9 @@ pub use self::{
     error::{MachineError, QueryError},
     interface::StateMachine,
     persistent::{Persistent, Provenance},
+};
+#[cfg(feature = "runtime")]
+pub(crate) use self::{
+    comparison::{Contents, Visit},
+    marker::FaultKind,
 };

@@ -7,6 +7,7 @@ use tracing::{Span, debug_span};
 use super::{
     condition::Condition,
     context::{Budget, Context, End},
+    fault::Fault,
     health::Cause,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind},
@@ -15,7 +16,7 @@ use super::{
     run::{Applied, Run},
     steps::Step,
 };
-use crate::{state_machine::MachineError, types::Time};
+use crate::types::Time;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -154,7 +155,7 @@ impl Applying {
 
     /// The machine is unavailable between two runs.
     #[cold]
-    pub(super) fn wait<I: Io>(&mut self, cx: &mut Context<'_, I>, error: &MachineError) {
+    pub(super) fn wait<I: Io>(&mut self, cx: &mut Context<'_, I>, error: &Fault) {
         if self.check_at.is_none() && !cx.machine.steps.is_paused {
             self.check_at = Some(cx.now.plus(HEALTH_INTERVAL));
             cx.group.guard.begin_wait(cx.machine.applied().next(), error);

@@ -9,6 +9,7 @@ use std::{
 
 use super::{
     condition::{Condition, Need},
+    fault::Fault,
     health::{Cause, Health},
     io::{Answer, Io},
     machine::Machine,
@@ -17,9 +18,10 @@ use super::{
     waiting::Waiting,
 };
 use crate::{
+    cause::UnavailableCause,
     core::{self, Input, Rejection, Replica, Token},
     metrics::GroupMetrics,
-    state_machine::{MachineError, Provenance},
+    state_machine::{FaultKind, Provenance},
     types::{Ballot, GroupId, Identity, Membership, Quarantine, Time},
 };
 
@@ -29,7 +31,7 @@ pub(super) const MAX_READ_TIME: Duration = Duration::from_millis(5);
 /// The time budget of one cycle for applying commands, so that a large backlog does not delay heartbeats.
 const MAX_APPLY_TIME: Duration = Duration::from_millis(5);
 
-pub(crate) const ON_STANDBY: &str = "this replica is on standby during an upgrade; use another node";
+pub(crate) const STANDBY_REFUSAL: &str = "this replica is on standby during an upgrade; use another node";
 
 /// The configuration of a host.
 pub(crate) struct Settings {
@@ -69,8 +71,12 @@ impl End {
         }
     }
 
-    pub(super) fn of_failure(error: &MachineError) -> Self {
-        if error.is_outdated() { Self::Stuck(error.to_string()) } else { Self::Halted(error.to_string()) }
+    pub(super) fn of_failure(error: &Fault) -> Self {
+        if error.kind == FaultKind::Outdated {
+            Self::Stuck(error.to_string())
+        } else {
+            Self::Halted(error.to_string())
+        }
     }
 }
 
@@ -124,22 +130,27 @@ impl GroupView {
 
     /// What a client is told if the replica's condition does not admit its request.
     #[inline]
-    pub(super) fn refusal(&self, need: Need) -> Option<String> {
+    pub(super) fn refusal(&self, need: Need) -> Option<(UnavailableCause, String)> {
         let condition = self.health.condition();
         (!condition.admits(need)).then(|| self.explain(condition))
     }
 
     #[cold]
-    fn explain(&self, condition: Condition) -> String {
+    fn explain(&self, condition: Condition) -> (UnavailableCause, String) {
+        let reason = |cause| self.health.reason(cause).unwrap_or_default();
         match condition {
-            Condition::Waiting => "this replica waits for its disk or a lock; use another node".into(),
-            Condition::Standby { .. } => ON_STANDBY.into(),
-            // The cause is for operators only, because it can name files.
-            Condition::Withheld => {
-                "this replica withholds its state until it is repaired; use another node".into()
-            }
-            Condition::Paused => self.health.reason(Cause::Paused).unwrap_or_default(),
-            _ => self.health.reason(Cause::Ended).unwrap_or_default(),
+            Condition::Waiting => (
+                UnavailableCause::Waiting,
+                "this replica waits for its disk or a lock; use another node".into(),
+            ),
+            Condition::Standby { .. } => (UnavailableCause::Standby, STANDBY_REFUSAL.into()),
+            // The reason is for operators only, because it can name files.
+            Condition::Withheld => (
+                UnavailableCause::Withheld,
+                "this replica withholds its state until it is repaired; use another node".into(),
+            ),
+            Condition::Paused => (UnavailableCause::Paused, reason(Cause::Paused)),
+            _ => (UnavailableCause::Stopped, reason(Cause::Ended)),
         }
     }
 

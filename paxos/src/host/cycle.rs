@@ -30,12 +30,14 @@ use super::{
     waiting::{Waiter, Waiting},
 };
 use crate::{
+    cause::UnavailableCause,
     cluster::identity::{Screen, Verdict},
     core::{Append, Input, Message, Output, PersistId, Replica, Start, Tombstone},
     peers,
     planted::{self, Bug},
     recovery::{fence::Fence, poison::Skip, state::Opened},
     snapshot::{Chunk, SnapshotError},
+    state_machine::FaultKind,
     support::unwind::{caught, lock},
     types::{Ballot, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension},
@@ -450,7 +452,7 @@ impl<C> Host<C> {
                 parts.repair.on_healthy(cx);
             }
             Ok(()) => {}
-            Err(error) if error.may_pass() => parts.applying.wait(cx, &error),
+            Err(error) if error.kind == FaultKind::Unavailable => parts.applying.wait(cx, &error),
             Err(error) => parts.repair.on_failure(cx, error)?,
         }
         // Backpressure: the replica holds back chosen entries, which are on its disk.
@@ -765,7 +767,8 @@ fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'stat
     };
     let query = if let Request::Read { query, .. } = request { Some(query) } else { None };
     if cx.group.is_witness() && !matches!(query, Some(Query::Barrier)) {
-        return Some(Answer::Stopped("this node is a witness, which has no state; use another node".into()));
+        let why = "this node is a witness, which has no state; use another node";
+        return Some(Answer::Refused(UnavailableCause::Other, why.into()));
     }
     // The node's own tasks may still look at the state.
     if need == Need::Any && matches!(query, Some(Query::Inspect(_))) {
@@ -774,7 +777,7 @@ fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'stat
     let needs_leader = query.is_some() && need > Need::Any;
     cx.group
         .refusal(need)
-        .map(Answer::Stopped)
+        .map(|(cause, why)| Answer::Refused(cause, why))
         .or_else(|| (needs_leader && cx.group.has_left()).then_some(Answer::Left))
 }
 

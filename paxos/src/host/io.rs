@@ -13,6 +13,7 @@ use super::{
     status::{DigestComparison, RepairStatus, StandbyStatus},
 };
 use crate::{
+    cause::UnavailableCause,
     cluster::identity::Sighting,
     core::{Input, Message, Output, PersistId, Rejection, Tombstone, TransferRejection},
     recovery::fence::Fence,
@@ -112,8 +113,12 @@ pub(crate) enum Answer<'a> {
     Left,
     /// The read was not executed, because its caller has stopped waiting.
     Abandoned,
-    /// The request was not executed, because the group has stopped or its machine is paused.
+    /// The request was not executed, because the group has stopped.
     Stopped(String),
+    /// The proposal or read was not executed, because this replica cannot serve it now.
+    Refused(UnavailableCause, String),
+    /// The read was not executed, because other queries have kept it waiting until its deadline.
+    ReadersBusy,
     /// A proposal or membership change may still take effect. Other requests end this way only when the group
     /// stops.
     Unknown,

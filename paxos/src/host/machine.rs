@@ -18,6 +18,7 @@ use bytes::Bytes;
 
 use super::{
     any_machine::AnyMachine,
+    fault::Fault,
     query::Failure,
     read_queue::SharedReader,
     steps::{Step, Steps},
@@ -25,7 +26,7 @@ use super::{
 use crate::{
     core::ChosenEntry,
     interpreter::Interpreter,
-    state_machine::{MachineError, QueryError},
+    state_machine::FaultKind,
     support::unwind::caught,
     types::{Slot, Time},
 };
@@ -44,7 +45,7 @@ enum Lifecycle {
     /// Its database was written from another log. It is not called until a snapshot replaces its state.
     Distrusted(Box<dyn AnyMachine>),
     /// It has hit this damage in a run. It is likewise not called until it is restored.
-    Broken(Box<dyn AnyMachine>, MachineError),
+    Broken(Box<dyn AnyMachine>, Fault),
     /// It can take a step or answer reads.
     Idle(Box<dyn AnyMachine>),
     /// Like `Idle`, but a batch of serial reads had it last, so a pending step goes before another batch.
@@ -158,11 +159,11 @@ impl Machine {
     /// Fails a read that would otherwise wait for a distrusted or broken machine.
     pub(super) fn check_trusted(&self) -> Result<(), Failure> {
         if let Lifecycle::Broken(_, damage) = &self.lifecycle {
-            return Err(Failure::Error(QueryError::new(&damage.0)));
+            return Err(Failure::Error(damage.clone()));
         }
         let Lifecycle::Distrusted(_) = self.lifecycle else { return Ok(()) };
         let why = "the database was written from another log, and awaits a snapshot from a peer";
-        Err(Failure::Error(QueryError::new(why)))
+        Err(Failure::Error(Fault { kind: FaultKind::Internal, why: why.into() }))
     }
 
     /// Queues a chosen entry, unless the machine has already applied it.
@@ -266,7 +267,7 @@ impl Machine {
         self.lifecycle = Lifecycle::Idle(machine);
     }
 
-    pub(super) fn reclaim_broken(&mut self, machine: Box<dyn AnyMachine>, damage: MachineError) {
+    pub(super) fn reclaim_broken(&mut self, machine: Box<dyn AnyMachine>, damage: Fault) {
         self.lifecycle = Lifecycle::Broken(machine, damage);
     }
 
@@ -294,12 +295,12 @@ impl Machine {
 
     /// See [`StateMachine::health`](crate::StateMachine::health). A machine that is lent out counts as healthy
     /// until it returns.
-    pub(super) fn health(&self) -> Result<(), MachineError> {
+    pub(super) fn health(&self) -> Result<(), Fault> {
         if let Lifecycle::Broken(_, damage) = &self.lifecycle {
             return Err(damage.clone());
         }
         let Some(machine) = self.get() else { return Ok(()) };
-        caught("health panicked", || machine.health()).map_err(MachineError)?
+        caught("health panicked", || machine.health()).map_err(Fault::ordinary)?.map_err(Fault::from)
     }
 
     /// The machine's digest. `None` if it has none, is lent out, or has pending steps.
@@ -324,6 +325,7 @@ mod tests {
         },
         router::{MachineId, Router},
         snapshot::SnapshotHeader,
+        state_machine::MachineError,
         state_machine::{Chosen, SnapshotSource, StateMachine},
         types::{Ballot, ProposalId},
     };
@@ -389,7 +391,7 @@ mod tests {
     }
 
     /// Applies the next run and returns each token with its reply.
-    fn apply_next(machine: &mut Machine) -> Result<Vec<(Option<Token>, Bytes)>, MachineError> {
+    fn apply_next(machine: &mut Machine) -> Result<Vec<(Option<Token>, Bytes)>, Fault> {
         let Some(Step::Apply(run)) = machine.next_step() else {
             panic!("expected a pending run");
         };

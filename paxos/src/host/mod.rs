@@ -56,6 +56,7 @@ mod cycle;
 mod digest;
 mod event;
 mod evidence;
+mod fault;
 mod foreign;
 mod freshness;
 mod health;
@@ -81,7 +82,7 @@ mod waiting;
 
 pub(crate) use self::{
     any_machine::AnyMachine,
-    context::{Budget, End, ON_STANDBY, Settings},
+    context::{Budget, End, STANDBY_REFUSAL, Settings},
     cycle::{Host, Setup},
     event::{Event, Loaded, Request},
     evidence::EvidenceStore,

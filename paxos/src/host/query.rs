@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::any_machine::AnyMachine;
+use super::{any_machine::AnyMachine, fault::Fault};
 use crate::{
     core::Token,
     state_machine::{ParallelReader, QueryError, StateMachine},
@@ -123,7 +123,7 @@ impl Query {
 /// Why a read has no answer. Either way only that read fails, because a query cannot change the state.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    Error(QueryError),
+    Error(Fault),
     Panic(String),
 }
 
@@ -192,5 +192,5 @@ impl Dispatched {
 }
 
 fn guarded(execute: impl FnOnce() -> Result<(), QueryError>) -> Result<(), Failure> {
-    caught("query panicked", execute).map_err(Failure::Panic)?.map_err(Failure::Error)
+    caught("query panicked", execute).map_err(Failure::Panic)?.map_err(|error| Failure::Error(error.into()))
 }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use super::{
     condition::Need,
     context::{Base, Budget, Context, MAX_READ_TIME},
+    fault::Fault,
     freshness::Freshness,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind, SerialReads},
@@ -27,7 +28,9 @@ use super::{
     waiting::{OpenRead, Waiter},
 };
 use crate::{
+    cause::UnavailableCause,
     core::{Input, Rejection, Token},
+    state_machine::FaultKind,
     support::unwind::caught,
     types::{Ballot, Slot, Time},
 };
@@ -346,9 +349,14 @@ impl Reads {
     pub(super) fn expire<I: Io>(&mut self, cx: &mut Context<'_, I>, token: Token) {
         if self.dispatched.contains(&token) && !self.parallel.remove(token) {
             self.overdue.insert(token);
+            return;
+        }
+        self.dispatched.remove(&token);
+        self.serial.remove(&token);
+        let is_applied = cx.waiting.read_slot(token).is_some_and(|slot| slot <= cx.machine.applied());
+        if is_applied && cx.machine.restoring().is_none() && !cx.group.has_left() {
+            cx.answer(token, Answer::ReadersBusy);
         } else {
-            self.dispatched.remove(&token);
-            self.serial.remove(&token);
             cx.reject(token, Rejection::Expired);
         }
     }
@@ -370,11 +378,16 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
     };
     let holds = |ballot| is_still_held(cx.replica.lease(), ballot, now);
     let refusal = match &result {
-        Err(Failure::Error(error)) if error.is_local() => Some(error.0.clone()),
+        Err(Failure::Error(Fault { kind: FaultKind::Damaged, why })) => {
+            Some((UnavailableCause::Withheld, why.clone()))
+        }
+        Err(Failure::Error(Fault { kind: FaultKind::Unavailable, why })) => {
+            Some((UnavailableCause::Waiting, why.clone()))
+        }
         _ => cx.group.refusal(Need::Any).filter(|_| !query.is_inspection()),
     };
-    if let Some(why) = refusal {
-        cx.io.answer(caller, Answer::Stopped(why));
+    if let Some((cause, why)) = refusal {
+        cx.io.answer(caller, Answer::Refused(cause, why));
     } else if lease.is_none_or(holds) || caller.is_abandoned() {
         let applied = cx.machine.applied();
         let by_lease = lease.is_some();

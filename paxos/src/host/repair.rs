@@ -25,6 +25,7 @@ use super::{
     alarms,
     condition::Condition,
     context::{Context, End},
+    fault::Fault,
     health::{Cause, Health},
     io::{Io, Notice},
     job::{Done, Job, JobKind},
@@ -35,7 +36,7 @@ use crate::{
     alarm::AlarmKind,
     planted::{self, Bug},
     snapshot::{SnapshotError, SnapshotHeader},
-    state_machine::MachineError,
+    state_machine::FaultKind,
     types::{Member, NodeId, Role, Slot, Time},
     wire::audit::Extension,
 };
@@ -220,25 +221,21 @@ impl Repair {
 
     /// Acts on the machine's health, or on its failure to apply a run.
     #[cold]
-    pub(super) fn on_failure<I: Io>(
-        &mut self,
-        cx: &mut Context<'_, I>,
-        error: MachineError,
-    ) -> Result<(), End> {
+    pub(super) fn on_failure<I: Io>(&mut self, cx: &mut Context<'_, I>, error: Fault) -> Result<(), End> {
         let is_last_copy = self.case.as_ref().map_or_else(
             || other_voters(cx).is_empty() || !cx.group.settings.replica.snapshots,
             |case| case.phase == Phase::Tolerated,
         );
-        if !error.is_damage() {
+        if error.kind != FaultKind::Damaged {
             return Err(End::of_failure(&error));
         }
         if is_last_copy && cx.machine.is_broken() {
             return Err(End::Halted(cx.group.guard.blame_command(error).to_string()));
         }
         if !is_last_copy && self.case.is_none() {
-            self.withhold(cx, error.0, Vec::new());
+            self.withhold(cx, error.why, Vec::new());
         } else if self.case.is_none() && !mem::replace(&mut self.serves_damage, true) {
-            let text = format!("serves a damaged state, because no other voter has a copy: {}", error.0);
+            let text = format!("serves a damaged state, because no other voter has a copy: {}", error.why);
             cx.group.health.alarms.set(AlarmKind::StateDamaged, Some(text));
         }
         if let Some(case) = &mut self.case {

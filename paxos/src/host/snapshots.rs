@@ -19,6 +19,7 @@ use super::{
     any_machine::AnyMachine,
     condition::Need,
     context::{Context, End},
+    fault::Fault,
     io::{Answer, Io},
     job::{ChunkRequest, Done, Job, JobKind, Saved},
     store::{self, Cancel, CancelOnDrop},
@@ -28,7 +29,7 @@ use crate::{
     planted::{self, Bug},
     recovery::poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
-    state_machine::{MachineError, SnapshotSource},
+    state_machine::{FaultKind, SnapshotSource},
     types::{NodeId, Slot, Time},
 };
 
@@ -135,7 +136,7 @@ impl Snapshots {
         if let Some(why) = self.off.clone() {
             return Some(SnapshotError::Off(why));
         }
-        if let Some(why) = cx.group.refusal(Need::Recent) {
+        if let Some((_, why)) = cx.group.refusal(Need::Recent) {
             return Some(SnapshotError::Stopped(why));
         }
         // The machine may persist its own state, at a slot that log replay has not reached yet.
@@ -464,14 +465,16 @@ impl Snapshots {
         let own = cx.group.provenance();
         let cancel = Cancel::clone(&self.cancel);
         cx.io.spawn(Job::new(JobKind::Restore(upto), move |runner| {
-            let store = runner.store().map_err(|error| error.to_string());
+            let store = runner.store().map_err(|error| Fault::ordinary(error.to_string()));
             let done = match store
                 .and_then(|store| store::restore(store, own, upto, opened, &mut *machine, cancel))
             {
-                Err(why) if MachineError::new(&why).may_pass() => {
+                Err(Fault { kind: FaultKind::Unavailable, why }) => {
                     Done::RestoreInterrupted { upto, machine, why }
                 }
-                result => Done::Restored { upto, machine: result.map(|()| machine) },
+                result => {
+                    Done::Restored { upto, machine: result.map(|()| machine).map_err(|fault| fault.why) }
+                }
             };
             runner.report(done);
         }));

@@ -4,14 +4,14 @@ use std::{
     boxed::Box,
     io,
     ops::Deref,
-    string::{String, ToString},
+    string::ToString,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
-use super::any_machine::AnyMachine;
+use super::{any_machine::AnyMachine, fault::Fault};
 use crate::{
     recovery,
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
@@ -164,11 +164,15 @@ pub(super) fn restore(
     opened: Option<Opened>,
     machine: &mut dyn AnyMachine,
     cancel: Cancel,
-) -> Result<(), String> {
+) -> Result<(), Fault> {
     caught("restore panicked", || {
-        let inner =
-            opened.map_or_else(|| store.open(own.group, upto), Ok).map_err(|error| error.to_string())?;
+        let inner = opened.map_or_else(|| store.open(own.group, upto), Ok);
+        let inner = inner.map_err(|error| Fault::ordinary(error.to_string()))?;
         let mut from = Cancellable { inner, cancel };
-        recovery::state::restore(machine, own, upto, &mut from).map_err(|error| error.to_string())
-    })?
+        recovery::state::restore(machine, own, upto, &mut from).map_err(|error| {
+            let fault = Fault::from(error);
+            Fault { kind: fault.kind, why: fault.to_string() }
+        })
+    })
+    .map_err(Fault::ordinary)?
 }

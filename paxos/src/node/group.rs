@@ -320,15 +320,30 @@ impl Group {
         reply: ReadReply,
         answer: oneshot::Receiver<Result<T, ReadError>>,
     ) -> impl Future<Output = Result<T, ReadError>> + Send + use<T> {
+        self.submit_read(read, query, reply);
+        async move { answer.await.unwrap_or_else(runtime_ended).map_err(ReadError::expired_if_busy) }
+    }
+
+    /// Like [`query`](Self::query), but keeps busy readers apart from other causes of [`ReadError::Expired`].
+    #[doc(hidden)]
+    pub fn query_with_cause(
+        &self,
+        read: Read,
+        query: Bytes,
+    ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<> {
+        let (reply, answer) = oneshot::channel();
+        self.submit_read(read, Query::One(query), ReadReply::One(reply));
+        async move { answer.await.unwrap_or_else(runtime_ended) }
+    }
+
+    #[inline]
+    fn submit_read(&self, read: Read, query: Query, reply: ReadReply) {
         let since = self.0.clock.now();
         let deadline = since.plus(self.0.read_timeout);
         let timeout = (read == Read::Linearizable).then_some(self.0.read_timeout);
         match self.0.admissions.reads.admit_all(query.all(), timeout) {
             Ok(()) => self.0.submit(UserRequest::Read(ReadRequest { read, query, reply, since, deadline })),
             Err(refusal) => self.0.refuse_reads(reply, query.all().len(), refusal),
-        }
-        async move {
-            answer.await.unwrap_or_else(|_| Err(ReadError::Stopped("the node's runtime has ended".into())))
         }
     }
 
@@ -712,4 +727,9 @@ impl fmt::Debug for Group {
             .field("halted", &self.halted())
             .finish_non_exhaustive()
     }
+}
+
+#[cold]
+fn runtime_ended<T>(_: oneshot::error::RecvError) -> Result<T, ReadError> {
+    Err(ReadError::Stopped("the node's runtime has ended".into()))
 }

@@ -26,6 +26,7 @@ use super::{
     request::{ReadReply, UserRequest},
 };
 use crate::{
+    cause,
     core::DurableState,
     error::{ProposeError, ReadError},
     host::{Cause, DigestComparison, End, GroupStatus, Health, poison::Guard},
@@ -135,7 +136,7 @@ impl Shared {
         };
         counter.add(count as u64);
         if refusal == Refusal::Stopped {
-            ProposeError::Stopped(self.stop_reason())
+            ProposeError::Stopped(cause::write(None, self.stop_reason()))
         } else {
             ProposeError::Overloaded { retry_after: self.admissions.commands.retry_after() }
         }
@@ -153,7 +154,7 @@ impl Shared {
     /// Fails an admitted request that never reached the replica because the group has stopped. It was
     /// definitely not executed.
     pub(super) fn refuse_stopped(&self, request: UserRequest) {
-        self.refuse(request, self.stop_reason());
+        self.refuse(request, cause::write(None, self.stop_reason()));
     }
 
     fn refuse(&self, request: UserRequest, why: String) {

@@ -60,7 +60,13 @@ pub(crate) enum OpenError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
-    Machine(#[from] MachineError),
+    Machine(MachineError),
+}
+
+impl From<MachineError> for OpenError {
+    fn from(error: MachineError) -> Self {
+        Self::Machine(error.unmarked())
+    }
 }
 
 /// Prepares a machine for the log identified by `own`.

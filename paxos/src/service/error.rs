@@ -1,6 +1,7 @@
 //! The error of a [`Handle`](super::Handle).
 
 use std::{
+    fmt::Display,
     format,
     string::{String, ToString},
 };
@@ -8,23 +9,25 @@ use std::{
 use serde::de::DeserializeOwned;
 
 use crate::{
+    cause::{self, Code, UnavailableCause},
     error::{ProposeError, ReadError},
-    host::ON_STANDBY,
     sessions::SessionError,
     typed::{TypedError, decode_reply},
 };
 
 /// Why a command or query has no result. The handle has already retried it for as long as it may.
+///
+/// Show it with `Display`: a variant's string may end in a code, from which the methods read the cause.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// Nothing was executed, because the service has no majority, is overloaded or cannot be reached. Try again
-    /// later.
-    #[error("the service is unavailable: {0}")]
+    /// later. [`unavailable_cause`](Self::unavailable_cause) says which.
+    #[error("the service is unavailable: {}", cause::text(.0))]
     Unavailable(String),
     /// Nothing was executed, and a retry will fail too until the cause is fixed. For example, the request is
-    /// too large, or needs a version that some node does not run yet.
-    #[error("the request was rejected: {0}")]
+    /// too large, or needs a version that some node does not run yet, or a query has [failed](Self::is_internal).
+    #[error("the request was rejected: {}", cause::text(.0))]
     Rejected(String),
     /// The command may have been executed, or may still be.
     #[error("the outcome is unknown: the command may have been executed")]
@@ -39,42 +42,91 @@ impl Error {
     pub const fn is_safe_to_retry(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::Rejected(_))
     }
+
+    /// Why the service is [`Unavailable`](Self::Unavailable), or `None` for any other error.
+    pub fn unavailable_cause(&self) -> Option<UnavailableCause> {
+        let Self::Unavailable(why) = self else { return None };
+        match cause::read(why).0 {
+            Some(Code::Unavailable(cause)) => Some(cause),
+            Some(Code::Internal) | None => Some(UnavailableCause::Other),
+        }
+    }
+
+    /// Whether a query was [`Rejected`](Self::Rejected) through a fault of the service, and not of its client: it has panicked,
+    /// or a stored value or the answer cannot be decoded. See [`QueryError::internal`](crate::QueryError::internal).
+    pub fn is_internal(&self) -> bool {
+        matches!(self, Self::Rejected(why) if cause::read(why).0 == Some(Code::Internal))
+    }
+
+    /// [`Unavailable`](Self::Unavailable) with this cause, for an [`Endpoint`](super::Endpoint) of your own.
+    pub fn unavailable(cause: UnavailableCause, why: impl Into<String>) -> Self {
+        Self::Unavailable(cause::unavailable(cause, why))
+    }
+
+    /// The client is at fault. `why` may quote it.
+    pub(super) fn rejected(why: impl ToString) -> Self {
+        Self::Rejected(cause::write(None, why.to_string()))
+    }
 }
 
 impl From<SessionError> for Error {
     fn from(error: SessionError) -> Self {
         match error {
-            SessionError::NotExecuted(ProposeError::Invalid(why)) | SessionError::Misfit(why) => {
-                Self::Rejected(why)
-            }
-            SessionError::NotExecuted(error @ (ProposeError::TooLarge { .. } | ProposeError::Skipped)) => {
-                Self::Rejected(error.to_string())
-            }
-            SessionError::NotExecuted(error) => Self::Unavailable(error.to_string()),
+            SessionError::NotExecuted(error) => not_executed(error),
+            SessionError::Misfit(why) => Self::rejected(why),
             SessionError::Unknown => Self::Unknown,
             SessionError::ReplyDropped => Self::ReplyLost,
         }
     }
 }
 
+fn not_executed(error: ProposeError) -> Error {
+    let cause = match &error {
+        ProposeError::Invalid(why) => return Error::rejected(why),
+        ProposeError::TooLarge { .. } | ProposeError::Skipped => return Error::rejected(error),
+        ProposeError::Stopped(why) => return refused(why, UnavailableCause::Stopped, &error),
+        ProposeError::Unreachable(why) => return refused(why, UnavailableCause::Unreachable, &error),
+        ProposeError::Overloaded { .. } => UnavailableCause::Overloaded,
+        ProposeError::NotLeader { .. } | ProposeError::Expired => UnavailableCause::NoLeader,
+        ProposeError::Leaving => UnavailableCause::Removed,
+        ProposeError::ReplyLost(_) | ProposeError::Unknown => UnavailableCause::Other,
+    };
+    Error::unavailable(cause, error.to_string())
+}
+
 impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::Failed(_) | ReadError::TooLarge { .. } => Self::Rejected(error.to_string()),
-            ReadError::Stopped(why) if why == ON_STANDBY => Self::Unavailable(why),
-            _ => Self::Unavailable(error.to_string()),
-        }
+        let cause = match &error {
+            ReadError::Failed(why) => {
+                return Self::Rejected(cause::write(cause::read(why).0, error.to_string()));
+            }
+            ReadError::TooLarge { .. } => return Self::rejected(error),
+            ReadError::Stopped(why) => return refused(why, UnavailableCause::Stopped, &error),
+            ReadError::Unreachable(why) => return refused(why, UnavailableCause::Unreachable, &error),
+            ReadError::Overloaded { .. } => UnavailableCause::Overloaded,
+            ReadError::NotLeader { .. } | ReadError::Expired => UnavailableCause::NoLeader,
+            ReadError::Left => UnavailableCause::Removed,
+        };
+        Self::unavailable(cause, error.to_string())
+    }
+}
+
+/// A code in `why` overrides the `usual` cause of the variant, whose own words would then mislead.
+fn refused(why: &str, usual: UnavailableCause, error: &dyn Display) -> Error {
+    match cause::read(why) {
+        (Some(Code::Unavailable(cause)), text) if cause != usual => Error::unavailable(cause, text),
+        _ => Error::unavailable(usual, error.to_string()),
     }
 }
 
 pub(super) fn rejected(error: TypedError) -> Error {
-    Error::Rejected(error.to_string())
+    Error::rejected(error)
 }
 
 pub(super) fn decode_answer<A: DeserializeOwned>(answer: &[u8]) -> Result<A, Error> {
     decode_reply(answer).map_err(|error| match error {
         TypedError::Propose(ProposeError::ReplyLost(why)) => {
-            Error::Rejected(format!("cannot decode the answer: {why}"))
+            Error::Rejected(cause::write(Some(Code::Internal), format!("cannot decode the answer: {why}")))
         }
         error => rejected(error),
     })

@@ -19,6 +19,7 @@ use super::{
     versions::{KeySupport, Versions},
 };
 use crate::{
+    cause,
     error::ProposeError,
     node::{ClusterClock, Group, Liveness, Moment},
     sessions::{Call, DEFERRED},
@@ -154,7 +155,9 @@ impl Gate {
 
     /// The error of a node that lacks a leader, or the time.
     pub(super) fn cut_off(&self) -> ProposeError {
-        self.group.halted().map_or(ProposeError::Expired, ProposeError::Stopped)
+        self.group
+            .halted()
+            .map_or(ProposeError::Expired, |why| ProposeError::Stopped(cause::write(None, why)))
     }
 
     pub(super) fn has_leader(&self) -> bool {

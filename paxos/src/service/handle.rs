@@ -84,7 +84,7 @@ impl<S: Service> Handle<S> {
         let (bytes, decoded) = check_command(command).map_err(rejected)?;
         Ok((
             bytes,
-            caught("checking the command panicked", || S::version_of(&decoded)).map_err(Error::Rejected)?,
+            caught("checking the command panicked", || S::version_of(&decoded)).map_err(Error::rejected)?,
         ))
     }
 

@@ -18,17 +18,19 @@ use super::{
     error::Error,
     evaluations::{Evaluated, Evaluations, SharedRead},
     intake::Intake,
+    leader_history::LeaderHistory,
     published::Published,
     watchers::Subscription,
 };
 use crate::{
+    cause::UnavailableCause,
     error::ReadError,
-    host::ON_STANDBY,
+    host::STANDBY_REFUSAL,
     node::{Group, Liveness, Read},
     planted::{self, Bug},
     sessions::Batcher,
     typed::topics::Topic,
-    types::Slot,
+    types::{Ballot, Slot},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,6 +44,7 @@ pub(super) struct Local {
     topic_of: fn(&[u8]) -> Option<Topic>,
     barrier: SharedRead<Slot>,
     evaluations: Evaluations,
+    leaders: Arc<LeaderHistory>,
 }
 
 impl Local {
@@ -52,6 +55,8 @@ impl Local {
         published: Arc<Published>,
         topic_of: fn(&[u8]) -> Option<Topic>,
     ) -> Self {
+        let leaders = Arc::<LeaderHistory>::default();
+        tokio::spawn(follow_leader(group.leader(), leaders.clone()));
         Self {
             session,
             intake,
@@ -60,13 +65,14 @@ impl Local {
             topic_of,
             barrier: SharedRead::default(),
             evaluations: Evaluations::new(),
+            leaders,
         }
     }
 
     async fn evaluate(&self, subscription: &Subscription<'_>, query: &Bytes) -> Result<Evaluated, ReadError> {
         // A replica that has stopped fails the watch at its next step.
         let progress = subscription.progress().unwrap_or_default();
-        let answer = self.group.query(STALE, query.clone()).await?;
+        let answer = self.group.query_with_cause(STALE, query.clone()).await?;
         Ok(Evaluated { hash: hash(&answer), answer, progress })
     }
 }
@@ -82,14 +88,19 @@ impl Endpoint for Local {
         Box::pin(async move {
             // The batcher would retry until the deadline.
             if self.group.awaits_upgrade() {
-                return Err(Error::Unavailable(ON_STANDBY.into()));
+                return Err(Error::unavailable(UnavailableCause::Standby, STANDBY_REFUSAL));
             }
-            Ok(self.session.call(command).await?)
+            let began = self.leaders.now();
+            self.session.call(command).await.map_err(|error| self.leaders.explain(began, error.into()))
         })
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
-        Ok(self.group.query(read, query).await?)
+        let began = self.leaders.now();
+        self.group
+            .query_with_cause(read, query)
+            .await
+            .map_err(|error| self.leaders.explain(began, error.into()))
     }
 
     async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), Error> {
@@ -104,7 +115,9 @@ impl Endpoint for Local {
             let (epoch, runs) = subscription.progress()?;
             match after {
                 None if !planted::is(Bug::WatchResumesStale) => {
-                    self.barrier.get(|_| false, || self.group.read_barrier()).await?;
+                    let began = self.leaders.now();
+                    let barrier = self.barrier.get(|_| false, || self.group.read_barrier()).await;
+                    barrier.map_err(|error| self.leaders.explain(began, error.into()))?;
                 }
                 Some(cursor) if cursor.epoch != epoch => {
                     return Err(Error::Unavailable("the watch must start again".into()));
@@ -115,13 +128,25 @@ impl Endpoint for Local {
                 let is_current =
                     |last: &Evaluated| after.is_some() && last.progress.0 == epoch && last.progress.1 >= runs;
                 let evaluate = || self.evaluations.paced(self.evaluate(&subscription, &query));
-                let Evaluated { answer, hash, progress } = share.read.get(is_current, evaluate).await?;
+                let began = self.leaders.now();
+                let evaluated = share.read.get(is_current, evaluate).await;
+                let Evaluated { answer, hash, progress } =
+                    evaluated.map_err(|error| self.leaders.explain(began, error.into()))?;
                 if seen_hash != Some(hash) {
                     return Ok((answer, Cursor { epoch, seen: Some((progress.1, hash)) }));
                 }
                 share.release_answer();
             }
             subscription.changed().await;
+        }
+    }
+}
+
+async fn follow_leader(mut leader: watch::Receiver<Option<Ballot>>, history: Arc<LeaderHistory>) {
+    loop {
+        history.note(leader.borrow_and_update().is_some());
+        if leader.changed().await.is_err() {
+            return;
         }
     }
 }

@@ -95,6 +95,7 @@ mod handle;
 mod history;
 mod idempotency;
 mod intake;
+mod leader_history;
 mod leading;
 mod local;
 mod machine;
@@ -114,6 +115,7 @@ pub use self::{
     endpoint::Cursor,
     format::{raise, stamp, time_of},
     idempotency::KeptReplies,
+    leader_history::LeaderHistory,
 };
 pub use self::{
     endpoint::Endpoint,
@@ -127,6 +129,8 @@ pub use self::{
     replica::{Origin, Replica},
     watch::Watch,
 };
+#[doc(inline)]
+pub use crate::cause::UnavailableCause;
 pub use crate::typed::context::{
     Context, available_since, changed, changed_all, downtime, fencing_token, now, seed, version,
 };

@@ -15,6 +15,7 @@ use super::{
     error::{Error, decode_answer},
 };
 use crate::{
+    cause::UnavailableCause,
     planted::{self, Bug},
     typed::Service,
 };
@@ -117,7 +118,8 @@ struct Request {
 
 impl Request {
     fn spawn(endpoint: Arc<dyn Endpoint>, query: Bytes, mut cursor: Option<Cursor>) -> Self {
-        let (sender, outcome) = watch::channel(Err(Error::Unavailable("the watch's task has ended".into())));
+        let (sender, outcome) =
+            watch::channel(Err(Error::unavailable(UnavailableCause::Stopped, "the watch's task has ended")));
         let follow = async move {
             loop {
                 match endpoint.watch(query.clone(), cursor).await {

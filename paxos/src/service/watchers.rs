@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 
 use super::error::Error;
 use crate::{
+    cause::UnavailableCause,
     support::unwind::lock,
     typed::topics::{Changed, Topic},
 };
@@ -94,7 +95,7 @@ impl Subscription<'_> {
     pub(super) fn progress(&self) -> Result<(u64, u64), Error> {
         let mut table = lock(&self.watchers.table);
         match &table.closed {
-            Some(why) => Err(Error::Unavailable(why.clone())),
+            Some(why) => Err(Error::unavailable(UnavailableCause::Stopped, why)),
             None => Ok((*table.epoch.get_or_insert_with(|| fastrand::u64(1..)), table.runs)),
         }
     }

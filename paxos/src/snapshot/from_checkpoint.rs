@@ -10,7 +10,13 @@ use crate::{
 #[error(transparent)]
 enum ReopenError {
     Snapshot(#[from] SnapshotError),
-    Machine(#[from] MachineError),
+    Machine(MachineError),
+}
+
+impl From<MachineError> for ReopenError {
+    fn from(error: MachineError) -> Self {
+        Self::Machine(error.unmarked())
+    }
 }
 
 /// Saves the state of a [`Persistent`] machine as a full snapshot, so that the group can start with an
@@ -35,7 +41,7 @@ pub fn save_from_checkpoint(
         ReopenError::Machine(error) => SnapshotError::Source(alloc::format!("{error}")),
     })?;
     let Some(header) = header.filter(|header| header.upto == reaches) else { return Ok(false) };
-    store.save(&header, machine.snapshot().map_err(|error| SnapshotError::Source(error.0))?)?;
+    store.save(&header, machine.snapshot().map_err(|error| SnapshotError::Source(error.unmarked().0))?)?;
     // Verify the snapshot, because the caller will delete the database, which is the only other copy.
     match store.newest(group)?.newest {
         Some(saved) if saved == header => Ok(true),

@@ -132,6 +132,11 @@ impl StateMachine for Machine {
     }
 }
 
+fn assert_panicked(error: ReadError, message: &str) {
+    assert_eq!(error.to_string(), format!("the state machine could not answer: query panicked: {message}"));
+    assert!(matches!(error, ReadError::Failed(_)) && paxos::service::Error::from(error).is_internal());
+}
+
 fn threaded() -> Config {
     Config { storage_thread: true, ..config() }
 }
@@ -223,7 +228,7 @@ async fn a_query_that_fails_or_panics_fails_only_that_read() {
         let panicked = group.query(STALE, text("panic"));
         let answered = group.query(STALE, text("get"));
         assert_eq!(failed.await, Err(ReadError::Failed("asked to fail".into())));
-        assert_eq!(panicked.await, Err(ReadError::Failed("query panicked: asked to panic".into())));
+        assert_panicked(panicked.await.unwrap_err(), "asked to panic");
         assert_eq!(answered.await.unwrap(), "");
         assert_eq!((group.halted(), group.metrics().rejected.failed.get()), (None, 2));
     }
@@ -353,7 +358,7 @@ async fn a_closure_that_panics_or_names_another_type_fails_only_that_read() {
     let unwrapped = group.inspect(STALE, |_: &List| ()).await;
     assert!(matches!(unwrapped, Err(ReadError::Failed(why)) if why.contains("not a `node::list::List`")));
     let panicked = group.inspect(STALE, |_: &Sessions<List>| -> u8 { panic!("on purpose") }).await;
-    assert_eq!(panicked, Err(ReadError::Failed("query panicked: on purpose".into())));
+    assert_panicked(panicked.unwrap_err(), "on purpose");
     assert_eq!(group.inspect(STALE, Sessions::<List>::sessions).await, Ok(0));
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::{
+    cause::{self, Code},
     core::Rejection,
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{Answer, Failure, Read},
@@ -14,6 +15,7 @@ use crate::{
         slow::SlowLog,
     },
     snapshot::SnapshotError,
+    state_machine::FaultKind,
     types::Time,
 };
 
@@ -137,7 +139,8 @@ impl Callers {
             }
             Answer::Rejected(Rejection::Expired) => ProposeError::Expired,
             Answer::Rejected(Rejection::Leaving) => ProposeError::Leaving,
-            Answer::Stopped(why) => ProposeError::Stopped(why),
+            Answer::Stopped(why) => ProposeError::Stopped(cause::write(None, why)),
+            Answer::Refused(cause, why) => ProposeError::Stopped(cause::unavailable(cause, why)),
             Answer::Skipped => ProposeError::Skipped,
             _ => {
                 shared.metrics.proposals_failed.increment();
@@ -190,8 +193,13 @@ fn fail_read(shared: &Shared, reader: Reader, answer: Answer<'_>) {
             ReadError::Overloaded { retry_after: shared.admissions.reads.retry_after() }
         }
         Answer::Rejected(_) => ReadError::Expired,
-        Answer::Stopped(why) => ReadError::Stopped(why),
-        _ => ReadError::Stopped(shared.stop_reason()),
+        Answer::ReadersBusy => {
+            rejected.of_read(&ReadError::Expired).increment();
+            return reader.reply.refuse(ReadError::readers_busy());
+        }
+        Answer::Refused(cause, why) => ReadError::Stopped(cause::unavailable(cause, why)),
+        Answer::Stopped(why) => ReadError::Stopped(cause::write(None, why)),
+        _ => ReadError::Stopped(cause::write(None, shared.stop_reason())),
     };
     match error {
         ReadError::Left => rejected.leaving.increment(),
@@ -205,13 +213,14 @@ fn query_failed(shared: &Shared, failure: Failure) -> ReadError {
     shared.metrics.rejected.failed.increment();
     match failure {
         // Clients can cause these errors at will, so they must not fill the log.
-        Failure::Error(error) => {
-            log!(debug, shared, why = %error, "a query failed");
-            ReadError::Failed(error.0)
+        Failure::Error(fault) => {
+            log!(debug, shared, why = %fault.why, "a query failed");
+            let code = (fault.kind != FaultKind::Ordinary).then_some(Code::Internal);
+            ReadError::Failed(cause::write(code, fault.why))
         }
         Failure::Panic(why) => {
             log!(error, shared, %why, "a query failed");
-            ReadError::Failed(why)
+            ReadError::Failed(cause::write(Some(Code::Internal), why))
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{format, time::Duration};
 
 use bytes::Bytes;
 
-use crate::service::error::Error;
+use crate::{cause::UnavailableCause, service::error::Error};
 
 const PREFIX: &[u8] = b"\x85\xef\x1b";
 const DEFAULT_RETENTION_SECONDS: u32 = 3_600;
@@ -113,9 +113,10 @@ impl Refusal {
     pub(in crate::service) fn check(reply: &[u8]) -> Result<(), Error> {
         match reply {
             [0xff, 0] => Err(Error::Rejected("its idempotency key has been used for another command".into())),
-            [0xff, 1] => {
-                Err(Error::Unavailable("it retains too many idempotency keys; wait until some expire".into()))
-            }
+            [0xff, 1] => Err(Error::unavailable(
+                UnavailableCause::TooManyKeys,
+                "it retains too many idempotency keys; wait until some expire",
+            )),
             [0xff, _] => Err(Error::ReplyLost),
             _ => Ok(()),
         }

@@ -67,7 +67,9 @@ paths! {
         Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored SetAside
         RestoreInterrupted
     }
-    Answer<'_> { Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Unknown }
+    Answer<'_> {
+        Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Refused ReadersBusy Unknown
+    }
     Notice { Leader Membership Stranger Peers Departed Compared Tombstone Listed Repair Standby }
 }
 
@@ -77,8 +79,8 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         "JobKind::SaveCheckpoint" | "JobKind::RemoveSnapshots" => is_on_disk,
         // A peer's evidence almost always reaches a rolled-back voter before its leader sends this.
         "Message::RolledBack" => false,
-        // Simulated nodes scrub only their logs, and never create a group again.
-        path if ["Event::SnapshotLost", "Notice::Tombstone"].contains(&path) => false,
+        // Simulated nodes scrub only their logs, never create a group again, and have no slow queries.
+        path if ["Event::SnapshotLost", "Notice::Tombstone", "Answer::ReadersBusy"].contains(&path) => false,
         // Only a real database waits, and the simulation of services covers the standby.
         path if ["Event::MachineWaits", "Done::RestoreInterrupted", "Notice::Standby"].contains(&path) => {
             false

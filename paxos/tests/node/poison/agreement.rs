@@ -9,6 +9,7 @@ use paxos::{
     node::{Config, Poison, PoisonState, SkipError},
     replay::replay,
     router::{MachineId, Router},
+    service::{self, UnavailableCause},
     sessions::{Answer, Call, Command, Sessions},
     snapshot::{Metadata, SnapshotStore as _},
     typed::{Typed, TypedGroup, encode_command},
@@ -159,8 +160,11 @@ async fn a_paused_node_names_the_command_and_rejects_requests_that_would_wait() 
     let why = group.status().await.halted.unwrap();
     assert!(why.contains(&format!("command {} in slot {}", command.id, command.slot)), "{why}");
     assert_eq!(group.halted(), None, "a service that exits when its group halts must stay up");
-    assert_eq!(group.propose(word("c")).await, Err(ProposeError::Stopped(why.clone())));
-    assert_eq!(group.read_barrier().await, Err(ReadError::Stopped(why)));
+    let Err(ProposeError::Stopped(refusal)) = group.propose(word("c")).await else { panic!() };
+    let refused = group.read_barrier().await.unwrap_err();
+    assert_eq!(refused, ReadError::Stopped(refusal));
+    assert_eq!(refused.to_string(), format!("the node has stopped: {why}"));
+    assert_eq!(service::Error::from(refused).unavailable_cause(), Some(UnavailableCause::Paused));
     let stale = TypedGroup::<Words>::new(group).query(Read::Stale { at_least: Slot::ZERO }, &()).await;
     assert_eq!(stale.unwrap(), "first");
 }

@@ -9,7 +9,7 @@ use super::{
     probe::{Probed, slot_of},
 };
 use crate::{
-    core::{Phase, Token},
+    core::{Phase, Rejection, Token},
     host::{self, Answer, Failure, Inspection, Query, Read, Request},
     testing::sim::{
         cluster::world::{Notice, World},
@@ -129,7 +129,10 @@ impl Requests {
             (Kind::Write | Kind::Read(_), Answer::Rejected(reason)) => {
                 group.rejected(world, id, token, Some(reason))
             }
-            (Kind::Write | Kind::Read(_), Answer::Stopped(_))
+            (Kind::Read(_), Answer::ReadersBusy) => {
+                group.rejected(world, id, token, Some(Rejection::Expired))
+            }
+            (Kind::Write | Kind::Read(_), Answer::Stopped(_) | Answer::Refused(..))
             | (Kind::Read(_), Answer::Left | Answer::Read { result: Err(Failure::Error(_)), .. }) => {
                 group.rejected(world, id, token, None)
             }
