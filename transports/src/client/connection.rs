@@ -249,7 +249,7 @@ impl Connection {
         (Unsent { id, request: request(id), count, responder }, response)
     }
 
-    /// Directs new requests to another node. Requests in flight continue.
+    /// Directs new requests to another node. Requests in flight continue. `why` may end in the code of a cause.
     pub(super) fn abandon(&self, why: String) {
         // A later reason would only quote the first.
         self.failure.send_modify(|failure| _ = failure.get_or_insert(why));
@@ -331,10 +331,13 @@ impl Task {
             match reader.receive(self.max_response_bytes).await? {
                 Response::View(view) if *self.view.borrow() == view => {}
                 Response::View(view) => _ = self.view.send_replace(view),
-                Response::Done { id, result } => {
+                Response::Done { id, result, cause } => {
+                    let result = result.map_err(|failure| failure.with_cause(cause.as_deref()));
                     self.answer(id, [result.map(|bytes| bytes.into_vec().into())]);
                 }
-                Response::Watched { id, result } => self.watches.answer(id, result),
+                Response::Watched { id, result, cause } => {
+                    self.watches.answer(id, result.map_err(|failure| failure.with_cause(cause.as_deref())));
+                }
                 Response::Replies { id, replies } => {
                     let expected = locked(&self.in_flight)
                         .get(&id)

@@ -5,8 +5,8 @@ use std::{fmt, future::ready, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
-    NodeId, ProposeError, Read, ReadError,
-    service::{self, Cursor, Endpoint, Handle},
+    NodeId, ProposeError, Read, ReadError, cause,
+    service::{self, Cursor, Endpoint, Handle, LeaderHistory, UnavailableCause},
     sessions::{Batcher, Link, Outcomes, SessionError},
     transport::Peer,
     typed::Service,
@@ -55,6 +55,7 @@ pub async fn connect<S: Service>(config: ClientConfig) -> Result<Handle<S>, Conn
 pub struct Client {
     batcher: Batcher,
     remote: Remote,
+    leaders: Arc<LeaderHistory>,
     deadline: Duration,
 }
 
@@ -66,7 +67,11 @@ impl Client {
             return Err(ConnectError("no seed address was given".into()));
         }
         let client = Self::spawn(config);
-        client.remote.connection(client.deadline).await.map_err(ConnectError)?;
+        client
+            .remote
+            .connection(client.deadline)
+            .await
+            .map_err(|why| ConnectError(cause::text(&why).into()))?;
         Ok(client)
     }
 
@@ -74,10 +79,11 @@ impl Client {
     #[doc(hidden)]
     pub fn spawn(config: ClientConfig) -> Self {
         let options = config.options;
-        let remote = Remote(routing::spawn(config));
+        let leaders = Arc::<LeaderHistory>::default();
+        let remote = Remote(routing::spawn(config, leaders.clone()));
         let linked = remote.clone();
         let batcher = Batcher::spawn(options, move |limit| linked.clone().link(limit));
-        Self { batcher, remote, deadline: options.deadline }
+        Self { batcher, remote, leaders, deadline: options.deadline }
     }
 
     /// Replicates a command and returns the state machine's reply. The command is retried across failures
@@ -87,7 +93,15 @@ impl Client {
     ///
     /// The error says whether the command may have been executed; see [`SessionError::is_definite`].
     pub async fn call(&self, command: impl Into<Bytes>) -> Result<Bytes, SessionError> {
-        self.batcher.call(command.into()).await
+        let began = self.leaders.now();
+        self.batcher.call(command.into()).await.map_err(|error| match error {
+            SessionError::NotExecuted(ProposeError::Overloaded { .. })
+                if self.leaders.has_gap_since(began) =>
+            {
+                SessionError::NotExecuted(ProposeError::Expired)
+            }
+            error => error,
+        })
     }
 
     /// Runs a query, and retries it on other nodes until the deadline.
@@ -97,40 +111,58 @@ impl Client {
     /// [`Failed`](ReadError::Failed) and [`TooLarge`](ReadError::TooLarge) are returned at once. At the
     /// deadline, the error of the last attempt is returned.
     pub async fn query(&self, read: Read, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
-        let query = &query.into();
+        self.ask(read, &query.into()).await.map_err(|failure| match failure {
+            ReadFailure::Error(error) => error.expired_if_busy(),
+            ReadFailure::Late(_) => ReadError::Expired,
+        })
+    }
+
+    async fn ask(&self, read: Read, query: &Bytes) -> Result<Bytes, ReadFailure> {
         self.read(|connection| async move { connection.execute(read.into(), query.clone()).await }).await
     }
 
     /// Retries a read on other nodes until the deadline.
-    async fn read<T, F>(&self, attempt: impl Fn(Arc<Connection>) -> F) -> Result<T, ReadError>
+    async fn read<T, F>(&self, attempt: impl Fn(Arc<Connection>) -> F) -> Result<T, ReadFailure>
     where
         F: Future<Output = Result<T, Failure>>,
     {
         let start = Instant::now();
         let remaining = || self.deadline.saturating_sub(start.elapsed());
+        let mut earlier = None;
         loop {
             let connection = self.remote.connection(remaining()).await.map_err(ReadError::Unreachable)?;
             // A query may be slow, so it has no timeout per attempt. Heartbeats detect a dead node.
-            let answer = timeout(remaining(), attempt(connection.clone())).await;
-            let failure = match answer.unwrap_or(Err(Failure::Expired)) {
-                Ok(answer) => return Ok(answer),
-                Err(failure) => failure,
+            let failure = match timeout(remaining(), attempt(connection.clone())).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(failure)) => failure,
+                Err(_) => {
+                    let error = earlier.unwrap_or(ReadError::Expired);
+                    abandon(&connection, error.clone().into());
+                    return Err(ReadFailure::Late(error));
+                }
             };
             let calls_for_failover = failure.calls_for_failover();
             let error = ReadError::from(failure);
             let pause = match error {
                 ReadError::Overloaded { retry_after } => retry_after,
                 _ if calls_for_failover => {
-                    connection.abandon(error.to_string());
+                    abandon(&connection, error.clone().into());
                     READ_RETRY_PAUSE
                 }
-                _ => return Err(error),
+                _ => return Err(error.into()),
             };
             if pause >= remaining() {
-                return Err(error);
+                return Err(error.into());
             }
+            earlier = Some(error);
             sleep(pause).await;
         }
+    }
+
+    /// The error of a read that has run since `began`.
+    fn explain(&self, began: u64, failure: ReadFailure) -> service::Error {
+        let (ReadFailure::Error(error) | ReadFailure::Late(error)) = failure;
+        self.leaders.explain(began, error.into())
     }
 
     /// Ends the session, which the group otherwise keeps until it expires. A later call opens a new one.
@@ -152,11 +184,13 @@ impl Client {
 #[async_trait]
 impl Endpoint for Client {
     async fn call(&self, command: Bytes) -> Result<Bytes, service::Error> {
-        Ok(Self::call(self, command).await?)
+        let began = self.leaders.now();
+        self.batcher.call(command).await.map_err(|error| self.leaders.explain(began, error.into()))
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, service::Error> {
-        Ok(Self::query(self, read, query).await?)
+        let began = self.leaders.now();
+        self.ask(read, &query).await.map_err(|failure| self.explain(began, failure))
     }
 
     async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), service::Error> {
@@ -174,13 +208,34 @@ impl Endpoint for Client {
         let answer = if after.is_some() {
             self.remote.while_routed(attempt).await?
         } else {
-            self.read(attempt).await?
+            let began = self.leaders.now();
+            self.read(attempt).await.map_err(|failure| self.explain(began, failure))?
         };
         match answer {
             Some(answer) => Ok(answer?),
             None => Cursor::poll(self, query.clone(), after).await,
         }
     }
+}
+
+enum ReadFailure {
+    Error(ReadError),
+    /// The deadline has ended an attempt. Holds the error of the one before it, if any, which says why so little time was left.
+    Late(ReadError),
+}
+
+impl From<ReadError> for ReadFailure {
+    fn from(error: ReadError) -> Self {
+        Self::Error(error)
+    }
+}
+
+/// Requests that end before the next connection is made report the cause of `error`, instead of an unreachable service.
+fn abandon(connection: &Connection, error: service::Error) {
+    connection.abandon(match error {
+        service::Error::Unavailable(why) => why,
+        error => cause::write(None, error.to_string()),
+    });
 }
 
 /// The whole group. Each attempt goes to the node that the routing task has chosen.
@@ -234,10 +289,13 @@ impl Link for Routed {
                 outcomes.iter().filter_map(|it| it.as_ref().err()).find(|it| it.calls_for_failover())
             {
                 // The reason appears in the errors of other calls, which were never sent.
-                connection.abandon(match failure {
-                    Failure::Unknown => "it has not answered in time".into(),
-                    failure => ProposeError::from(failure.clone()).to_string(),
-                });
+                match failure {
+                    Failure::Unknown => connection.abandon(cause::unavailable(
+                        UnavailableCause::NoLeader,
+                        "it has not answered in time",
+                    )),
+                    failure => abandon(&connection, SessionError::NotExecuted(failure.clone().into()).into()),
+                }
             }
             outcomes.into_iter().map(|outcome| Ok(outcome?)).collect()
         })

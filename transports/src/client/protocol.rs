@@ -17,7 +17,11 @@
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use paxos::{ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Slot, service::Cursor};
+use paxos::{
+    ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Slot,
+    cause::{self, Code},
+    service::{Cursor, UnavailableCause},
+};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -128,12 +132,36 @@ impl From<Read> for Operation {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Response {
     View(View),
-    Done { id: u64, result: Result<ByteBuf, Failure> },
-    Replies { id: u64, replies: Packed },
-    Watched { id: u64, result: Result<(ByteBuf, Cursor), Failure> },
+    Done {
+        id: u64,
+        result: Result<ByteBuf, Failure>,
+        /// See [`Failure::detach_cause`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cause: Option<String>,
+    },
+    Replies {
+        id: u64,
+        replies: Packed,
+    },
+    Watched {
+        id: u64,
+        result: Result<(ByteBuf, Cursor), Failure>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cause: Option<String>,
+    },
 }
 
 impl Response {
+    pub(super) fn done(id: u64, mut result: Result<ByteBuf, Failure>) -> Self {
+        let cause = result.as_mut().err().and_then(Failure::detach_cause);
+        Self::Done { id, result, cause }
+    }
+
+    pub(super) fn watched(id: u64, mut result: Result<(ByteBuf, Cursor), Failure>) -> Self {
+        let cause = result.as_mut().err().and_then(Failure::detach_cause);
+        Self::Watched { id, result, cause }
+    }
+
     /// The responses to a request, each with at most `max_bytes` of replies. A single outcome is always a `Done`.
     pub(super) fn all(id: u64, outcomes: Vec<Result<Bytes, Failure>>, max_bytes: usize) -> Vec<Self> {
         let is_batch = outcomes.len() > 1;
@@ -150,7 +178,7 @@ impl Response {
                     replies.push(&reply);
                     responses.push(Self::Replies { id, replies });
                 }
-                (outcome, _) => responses.push(Self::Done { id, result: outcome.map(ByteBuf::from) }),
+                (outcome, _) => responses.push(Self::done(id, outcome.map(ByteBuf::from))),
             }
         }
         responses
@@ -217,6 +245,42 @@ impl Failure {
     pub(super) const fn calls_for_failover(&self) -> bool {
         !matches!(self, Self::Overloaded { .. } | Self::TooLarge { .. } | Self::Rejected(_))
     }
+
+    /// Removes the code from a string, and returns its name. That has a field of its own, so that a client which knows no
+    /// codes shows none, and the text of a node which knows none cannot imitate one.
+    #[cold]
+    fn detach_cause(&mut self) -> Option<String> {
+        let (why, usual) = match self {
+            Self::Stopped(why) => (why, Some(Code::Unavailable(UnavailableCause::Stopped))),
+            Self::Rejected(why) => (why, None),
+            _ => return None,
+        };
+        let (code, text) = cause::read(why);
+        why.truncate(text.len());
+        if code == Some(Code::Unavailable(UnavailableCause::ReadersBusy)) {
+            *self = Self::Expired;
+        }
+        code.or(usual).map(|code| code.name().into())
+    }
+
+    /// Undoes [`detach_cause`](Self::detach_cause).
+    #[cold]
+    pub(super) fn with_cause(self, name: Option<&str>) -> Self {
+        match (self, name.and_then(Code::named)) {
+            (Self::Expired, Some(Code::Unavailable(UnavailableCause::ReadersBusy))) => {
+                ReadError::readers_busy().into()
+            }
+            (Self::Stopped(why), Some(Code::Unavailable(UnavailableCause::Stopped))) => {
+                Self::Stopped(cause::write(None, why))
+            }
+            (Self::Stopped(why), Some(Code::Unavailable(cause))) => {
+                Self::Stopped(cause::unavailable(cause, why))
+            }
+            (Self::Stopped(why), _) => Self::Stopped(cause::unavailable(UnavailableCause::Other, why)),
+            (Self::Rejected(why), code) => Self::Rejected(cause::write(code, why)),
+            (failure, _) => failure,
+        }
+    }
 }
 
 /// Implements `From<$from> for $to`: the variants that all three error types share, then the given arms.
@@ -239,7 +303,7 @@ macro_rules! convert {
 convert!(ProposeError => Failure {
     ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
     ProposeError::Leaving => Self::Leaving,
-    ProposeError::Invalid(why) => Self::Rejected(why),
+    ProposeError::Invalid(why) => Self::Rejected(cause::write(None, why)),
     other if other.is_definite() => Self::Stopped(other.to_string()),
     _ => Self::Unknown,
 });
@@ -247,7 +311,7 @@ convert!(ProposeError => Failure {
 convert!(Failure => ProposeError {
     Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
     Failure::Leaving => Self::Leaving,
-    Failure::Rejected(why) => Self::Invalid(why),
+    Failure::Rejected(why) => Self::Invalid(cause::text(&why).into()),
     Failure::Unreachable(why) => Self::Unreachable(why),
     Failure::Unknown => Self::Unknown,
 });
@@ -292,11 +356,50 @@ mod tests {
             .map(|it| if it == "!" { Err(Failure::Expired) } else { Ok(it.into()) });
         let parts = Response::all(7, outcomes.into(), 10).into_iter().map(|response| match response {
             Response::Replies { id: 7, replies } => replies.unpack(2).unwrap(),
-            Response::Done { id: 7, result: Err(Failure::Expired) } => vec!["!".into()],
+            Response::Done { id: 7, result: Err(Failure::Expired), .. } => vec!["!".into()],
             other => panic!("{other:?}"),
         });
         assert_eq!(parts.collect::<Vec<_>>(), [&["a", ""][..], &["!"], &["0123456789"], &["b"]]);
         assert!(matches!(Response::all(7, vec![Ok(Bytes::new())], 10)[..], [Response::Done { .. }]));
+    }
+
+    /// `Response` as a node or client without causes declares it.
+    #[derive(Serialize, Deserialize)]
+    enum Earlier {
+        Done { id: u64, result: Result<ByteBuf, Failure> },
+    }
+
+    fn transmit<T: serde::de::DeserializeOwned>(message: &impl Serialize) -> T {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(message, &mut bytes).unwrap();
+        ciborium::from_reader(&bytes[..]).unwrap()
+    }
+
+    #[test]
+    fn a_client_without_causes_receives_the_same_variants_and_no_code() {
+        let standby = ReadError::Stopped(cause::unavailable(UnavailableCause::Standby, "why"));
+        let panic = ReadError::Failed(cause::write(Some(Code::Internal), "why"));
+        for (sent, expected) in [
+            (standby, ReadError::Stopped("why".into())),
+            (panic, ReadError::Failed("why".into())),
+            (ReadError::readers_busy(), ReadError::Expired),
+        ] {
+            let Earlier::Done { result, .. } = transmit(&Response::done(1, Err(sent.into())));
+            assert_eq!(ReadError::from(result.unwrap_err()), expected);
+        }
+    }
+
+    #[test]
+    fn the_text_of_a_node_without_causes_never_counts_as_a_code() {
+        let receive = |failure| match transmit(&Earlier::Done { id: 1, result: Err(failure) }) {
+            Response::Done { result: Err(failure), cause, .. } => {
+                paxos::service::Error::from(ReadError::from(failure.with_cause(cause.as_deref())))
+            }
+            other => panic!("{other:?}"),
+        };
+        let stopped = receive(Failure::Stopped(cause::unavailable(UnavailableCause::Standby, "quoted")));
+        assert_eq!(stopped.unavailable_cause(), Some(UnavailableCause::Other));
+        assert!(!receive(Failure::Rejected(cause::write(Some(Code::Internal), "quoted"))).is_internal());
     }
 
     #[test]

@@ -6,7 +6,10 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use paxos::NodeId;
+use paxos::{
+    NodeId, cause,
+    service::{LeaderHistory, UnavailableCause},
+};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -26,7 +29,7 @@ const MAX_LEADER_BACKOFF: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Route {
-    /// The current connection, or why there is none.
+    /// The current connection, or why there is none. That may end in the code of a [`cause`].
     pub(super) connection: Result<Arc<Connection>, String>,
     pub(super) members: Vec<(NodeId, String)>,
     membership_version: u64,
@@ -43,10 +46,10 @@ impl Route {
 }
 
 /// Starts the routing task. It ends when the last receiver is dropped.
-pub(super) fn spawn(config: ClientConfig) -> watch::Receiver<Route> {
+pub(super) fn spawn(config: ClientConfig, leaders: Arc<LeaderHistory>) -> watch::Receiver<Route> {
     let connection = Err(format!("no response from {}", config.seeds.join(", ")));
     let (route, receiver) = watch::channel(Route { connection, members: Vec::new(), membership_version: 0 });
-    let router = Router { config: Arc::new(config), route };
+    let router = Router { config: Arc::new(config), route, leaders };
     tokio::spawn(async move {
         tokio::select! {
             () = router.run() => {}
@@ -59,6 +62,7 @@ pub(super) fn spawn(config: ClientConfig) -> watch::Receiver<Route> {
 struct Router {
     config: Arc<ClientConfig>,
     route: watch::Sender<Route>,
+    leaders: Arc<LeaderHistory>,
 }
 
 impl Router {
@@ -75,9 +79,13 @@ impl Router {
                     }
                     format!("{}: {why}", last_failed.insert(address))
                 }
-                Err(why) => why,
+                Err(why) => {
+                    self.leaders.note(false);
+                    // It quotes the nodes' refusals.
+                    cause::write(None, why)
+                }
             };
-            debug!(group = %self.config.group, "client is reconnecting: {why}");
+            debug!(group = %self.config.group, "client is reconnecting: {}", cause::text(&why));
             self.route.send_modify(|route| route.connection = Err(why));
             sleep(backoff.next()).await;
         }
@@ -132,6 +140,7 @@ impl Router {
             if view.address_of(view.node).is_none() {
                 break format!("node {} is not a member of the group", view.node);
             }
+            self.leaders.note(view.leader.is_some());
             self.route.send_modify(|route| route.connection = Ok(connection.clone()));
             let leader = tokio::select! {
                 biased;
@@ -142,7 +151,10 @@ impl Router {
                 leader = self.connect_to_leader(&view) => leader,
             };
             let Some(leader) = leader else {
-                break format!("node {} knows no leader", view.node);
+                break cause::unavailable(
+                    UnavailableCause::NoLeader,
+                    format!("node {} knows no leader", view.node),
+                );
             };
             debug!(group = %self.config.group, node = %leader.node, "client switched to the leader");
             views = leader.view.clone();

@@ -358,7 +358,7 @@ impl Service {
                 }
                 Request::Execute { id, payload, .. } if payload.len() > max_request_bytes => {
                     let failure = Failure::TooLarge { bytes: payload.len(), max: max_request_bytes };
-                    let _ = responses.send((vec![Response::Done { id, result: Err(failure) }], slot));
+                    let _ = responses.send((vec![Response::done(id, Err(failure))], slot));
                     continue;
                 }
                 Request::Execute { id, operation, payload } => {
@@ -432,12 +432,12 @@ impl Service {
             Operation::LeaseRead => Read::Lease,
             Operation::StaleRead { at_least } => Read::Stale { at_least },
         };
-        Either::Right(self.group.query(read, payloads.pop().unwrap_or_default()).map(move |answer| {
-            match answer {
+        Either::Right(self.group.query_with_cause(read, payloads.pop().unwrap_or_default()).map(
+            move |answer| match answer {
                 Ok(answer) if answer.len() > max => vec![Err(Failure::TooLarge { bytes: answer.len(), max })],
                 answer => vec![answer.map_err(Failure::from)],
-            }
-        }))
+            },
+        ))
     }
 
     fn is_member(&self) -> bool {

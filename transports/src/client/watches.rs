@@ -7,7 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::service::{Cursor, Endpoint, Error};
+use paxos::{
+    cause,
+    service::{Cursor, Endpoint, Error, UnavailableCause},
+};
 use serde_bytes::ByteBuf;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
@@ -129,15 +132,9 @@ impl Served {
                         Err(Failure::TooLarge { bytes: answer.len(), max })
                     }
                     Ok((answer, cursor)) => Ok((ByteBuf::from(answer), cursor)),
-                    Err(Error::Rejected(why)) => Err(Failure::Rejected(why)),
-                    // `Error` keeps only the text. Overload is no reason to try another node.
-                    Err(Error::Unavailable(why)) if why.starts_with("overloaded") => {
-                        Err(Failure::Overloaded { retry_after: Duration::from_secs(1) })
-                    }
-                    Err(Error::Unavailable(why)) => Err(Failure::Stopped(why)),
-                    Err(_) => Err(Failure::Unknown),
+                    Err(error) => Err(failure_of(&error)),
                 };
-                respond(Response::Watched { id, result }, slot);
+                respond(Response::watched(id, result), slot);
             }
             id
         });
@@ -147,6 +144,20 @@ impl Served {
 
     pub(super) fn cancel(&mut self, id: u64) {
         self.running.remove(&id).inspect(AbortHandle::abort);
+    }
+}
+
+fn failure_of(error: &Error) -> Failure {
+    match (error, error.unavailable_cause()) {
+        (Error::Rejected(why), _) => Failure::Rejected(why.clone()),
+        // Overload is no reason to try another node.
+        (_, Some(UnavailableCause::Overloaded)) => {
+            Failure::Overloaded { retry_after: Duration::from_secs(1) }
+        }
+        (Error::Unavailable(why), Some(cause)) => {
+            Failure::Stopped(cause::unavailable(cause, cause::text(why)))
+        }
+        _ => Failure::Unknown,
     }
 }
 
