@@ -75,7 +75,8 @@ impl From<Fault> for MachineError {
 impl From<Fault> for QueryError {
     fn from(Fault { kind, why }: Fault) -> Self {
         match kind {
-            Kind::Refused | Kind::Undecodable => Self(why),
+            Kind::Refused => Self(why),
+            Kind::Undecodable => Self::internal(why),
             Kind::Temporary => Self::unavailable(why),
             Kind::Damage => Self::damaged(why),
         }

@@ -4,6 +4,9 @@ use std::{borrow::Borrow, fmt, io, path::Path};
 
 use serde::{Deserialize, Serialize};
 
+/// This reply has no code, and cannot gain one: replies are replicated, so all releases must produce the same bytes.
+const DEFERRED_FOREIGN_KEY: &str = "FOREIGN KEY constraint failed";
+
 /// Why a command was rolled back. Every replica reaches the same verdict.
 ///
 /// Faults local to one node, such as an I/O error or a full disk, are never reported this way: that node waits
@@ -24,7 +27,16 @@ pub enum Error<R> {
 impl<R> Error<R> {
     /// A deferred foreign key would make `COMMIT` fail.
     pub(super) fn foreign_key() -> Self {
-        Self::Sql { code: None, message: "FOREIGN KEY constraint failed".into() }
+        Self::Sql { code: None, message: DEFERRED_FOREIGN_KEY.into() }
+    }
+
+    /// Whether the command has violated a constraint, including a deferred foreign key.
+    pub fn is_constraint_violation(&self) -> bool {
+        match self {
+            Self::Rejected(_) => false,
+            Self::Sql { code: Some(code), .. } => code & 0xff == libsqlite3_sys::SQLITE_CONSTRAINT,
+            Self::Sql { code: None, message } => message == DEFERRED_FOREIGN_KEY,
+        }
     }
 }
 

@@ -64,6 +64,25 @@ pub(super) fn cause(error: &sqlx::Error) -> Cause {
     }
 }
 
+/// Whether the service or its node is at fault for the error of a query. A query may pass a client's text to SQLite, so a
+/// statement that is invalid, forbidden or too slow counts as the client's fault, and so does a missing row.
+pub(super) fn is_internal(error: &sqlx::Error) -> bool {
+    let Some(code) = result_code(error) else {
+        return matches!(
+            error,
+            sqlx::Error::Decode(_)
+                | sqlx::Error::ColumnDecode { .. }
+                | sqlx::Error::ColumnNotFound(_)
+                | sqlx::Error::ColumnIndexOutOfBounds { .. }
+                | sqlx::Error::TypeNotFound { .. }
+                | sqlx::Error::Io(_)
+                | sqlx::Error::PoolClosed
+                | sqlx::Error::WorkerCrashed
+        );
+    };
+    cause_of_code(code) != Cause::Data && !matches!(code & 0xff, sys::SQLITE_INTERRUPT | sys::SQLITE_READONLY)
+}
+
 /// Separates an error of [`Cause::Data`], as text, from all others.
 pub(super) fn data_error<T>(result: sqlx::Result<T>) -> sqlx::Result<Result<T, String>> {
     match result {

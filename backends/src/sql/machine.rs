@@ -505,8 +505,14 @@ fn failure(readers: &Readers, error: sqlx::Error) -> MachineError {
 }
 
 fn query_failure(readers: &Readers, error: &sqlx::Error) -> QueryError {
-    let is_local = integrity::is_damage(error) && readers.damage().is_some();
-    if is_local { QueryError::damaged(error.to_string()) } else { QueryError::new(error.to_string()) }
+    if integrity::is_damage(error) && readers.damage().is_some() {
+        return QueryError::damaged(error.to_string());
+    }
+    if fault::is_internal(error) {
+        QueryError::internal(error.to_string())
+    } else {
+        QueryError::new(error.to_string())
+    }
 }
 
 fn closed() -> MachineError {

@@ -72,7 +72,8 @@ pub trait SqlService: 'static {
     fn apply(transaction: &mut Transaction, command: Self::Command) -> impl Future<Output = Outcome<Self>>;
 
     /// Answers a query inside a read transaction, in parallel with commands and other queries. The caller
-    /// receives an error as [`ReadError::Failed`](paxos::ReadError::Failed).
+    /// receives an error as [`ReadError::Failed`](paxos::ReadError::Failed). It [is internal](paxos::service::Error::is_internal)
+    /// after a panic, an I/O error, or if a column cannot be decoded.
     fn query(
         connection: &mut SqliteConnection,
         query: Self::Query,

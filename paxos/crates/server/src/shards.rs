@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use paxos::{
     ClusterId, GroupId, Read,
-    service::{Change, Cursor, Endpoint, Error, Feed, FeedError, Handle, Position},
+    service::{Change, Cursor, Endpoint, Error, Feed, FeedError, Handle, Position, UnavailableCause},
     typed::Service,
 };
 use paxos_transports::client::{Client, ClientConfig};
@@ -174,7 +174,7 @@ impl Endpoint for Lazy {
         tokio::select! {
             biased;
             Some(()) = OptionFuture::from(self.draining.clone().map(Draining::wait)) => {
-                Err(Error::Unavailable("this node is shutting down".into()))
+                Err(Error::unavailable(UnavailableCause::Stopped, "this node is shutting down"))
             }
             outcome = self.client().watch(query, after) => outcome,
         }

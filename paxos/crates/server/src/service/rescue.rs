@@ -20,7 +20,11 @@ pub(super) type Reopen = Arc<dyn Fn(GroupId) -> io::Result<Box<dyn StateMachine>
 pub(super) async fn freeze(group: &Group, poison: &Poison, reopen: &Reopen) -> Result<Frozen> {
     match poison.state {
         PoisonState::Paused => {
-            group.inspect_any(|machine| Ok((machine.applied(), machine.snapshot()?))).await?
+            group
+                .inspect_any(|machine| {
+                    Ok((machine.applied(), machine.snapshot().map_err(paxos::MachineError::unmarked)?))
+                })
+                .await?
         }
         // The node has dropped its machine, so this does what a restart would.
         PoisonState::Failed => {
@@ -29,7 +33,11 @@ pub(super) async fn freeze(group: &Group, poison: &Poison, reopen: &Reopen) -> R
             let replay = move || {
                 let mut machine = reopen(group.id())?;
                 Handle::current().block_on(group.replay_before_failure(&mut machine))?;
-                Ok((machine.applied(), Box::new(WithMachine(machine.snapshot()?, machine)) as _))
+                Ok((
+                    machine.applied(),
+                    Box::new(WithMachine(machine.snapshot().map_err(paxos::MachineError::unmarked)?, machine))
+                        as _,
+                ))
             };
             spawn_blocking(replay).await?
         }

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use axum::http::StatusCode;
 use paxos::{
     Group, GroupId, Node, NodeError, ProposeError, ReadError, StateMachine,
-    service::{Machine, Origin, Replica},
+    service::{self, Machine, Origin, Replica, UnavailableCause},
     sessions::Sessions,
 };
 use paxos_backends::sql::{Database, Error, MigrationError, SqlMachine, SqlService, sqlx};
@@ -30,7 +30,6 @@ use crate::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const SQLITE_CONSTRAINT: i32 = 19;
 
 /// Each read occupies a client's connection. With few files, only a quarter of them may be for connections, and writes need some.
 static READS: LazyLock<Semaphore> = LazyLock::new(|| {
@@ -60,17 +59,21 @@ impl<S: SqlService> SqlReplica<S> {
         &self,
         read: impl AsyncFnOnce(&mut sqlx::SqliteConnection) -> sqlx::Result<T> + Send + 'static,
     ) -> Result<T, HttpError> {
-        let overloaded = || {
-            HttpError::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "this node has too many reads in progress; try again later",
-            )
+        let busy = || {
+            let why = "this node has too many reads in progress; try again later";
+            HttpError::from(service::Error::unavailable(UnavailableCause::ReadersBusy, why))
         };
-        let _permit = READS.try_acquire().map_err(|_| overloaded())?;
-        self.group().read_barrier().await?;
+        // Without a leader, the limits are reached by reads that wait for one.
+        let has_leader = || self.group().leader().borrow().is_some();
+        let _permit =
+            READS.try_acquire().map_err(|_| if has_leader() { busy() } else { ReadError::Expired.into() })?;
+        self.group().read_barrier().await.map_err(|error| match error {
+            ReadError::Overloaded { .. } if !has_leader() => ReadError::Expired,
+            error => error,
+        })?;
         self.database.read(read).await.map_err(|error| match error {
             sqlx::Error::RowNotFound => StatusCode::NOT_FOUND.into(),
-            sqlx::Error::PoolTimedOut => overloaded(),
+            sqlx::Error::PoolTimedOut => busy(),
             error => internal(error),
         })
     }
@@ -115,11 +118,7 @@ impl<S> fmt::Debug for SqlReplica<S> {
 
 impl<R: fmt::Display> From<Error<R>> for HttpError {
     fn from(error: Error<R>) -> Self {
-        let is_conflict = match &error {
-            Error::Rejected(_) => true,
-            Error::Sql { code: Some(code), .. } => code & 0xff == SQLITE_CONSTRAINT,
-            Error::Sql { code: None, message } => message.starts_with("FOREIGN KEY"),
-        };
+        let is_conflict = matches!(error, Error::Rejected(_)) || error.is_constraint_violation();
         if is_conflict { Self::new(StatusCode::CONFLICT, error) } else { internal(error) }
     }
 }

@@ -3,6 +3,7 @@
 mod accidents;
 mod application;
 mod automatic;
+mod causes;
 mod command_line;
 mod coordination;
 #[path = "../../examples/coordinator/state.rs"]

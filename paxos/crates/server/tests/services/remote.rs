@@ -1,18 +1,25 @@
 //! Nodes and clients that are connected by TCP.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::Mutex,
+    time::{Duration, SystemTime},
+};
 
 use paxos::{
-    ClusterId, Group, GroupId, Member, Membership, Node, NodeId,
-    service::{Error, Machine, Origin, Replica},
+    ClusterId, Group, GroupId, Member, Membership, Node, NodeId, Read, ReadError, Slot,
+    node::Config,
+    service::{Error, Machine, Origin, Replica, UnavailableCause},
     storage::Owner,
-    typed::TypedStateMachine,
+    typed::{TypedStateMachine, encode_query},
 };
 use paxos_backends::Memory;
 use paxos_transports::{
     Tcp, TcpConfig,
     client::{self, ClientConfig, ServerConfig},
 };
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use crate::tally::{Command, Command2, Tally, Tally2};
 
@@ -100,4 +107,66 @@ async fn a_new_group_serves_although_an_initial_member_never_starts() {
     ];
     let tally = client::connect::<Tally2>(config(&members)).await.unwrap();
     assert_eq!(tally.call(&Command2::Double).await, Ok(0));
+}
+
+static SCAN_HAS_BEGUN: Notify = Notify::const_new();
+static SCAN_MAY_END: Mutex<Option<std::sync::mpsc::Receiver<()>>> = Mutex::new(None);
+
+/// Its first query runs until the test ends it.
+#[derive(Clone, Serialize, Deserialize)]
+struct Scanning;
+
+impl TypedStateMachine for Scanning {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, (): ()) {}
+
+    fn query(&self, (): ()) {
+        let Some(end) = SCAN_MAY_END.lock().unwrap().take() else { return };
+        SCAN_HAS_BEGUN.notify_one();
+        let _ = end.recv();
+    }
+
+    fn may_block(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_query_that_expires_behind_another_blames_the_readers() {
+    const STALE: Read = Read::Stale { at_least: Slot::ZERO };
+    let ([tcp, ..], members) = bind();
+    let members = Membership::new(members.members.into_iter().take(1));
+    let server = tcp.accept_clients(ServerConfig::default()).unwrap();
+    let storage = Memory::volatile(Owner { cluster: CLUSTER, node: NodeId(1) });
+    let node =
+        Node::spawn(Config { read_timeout: Duration::from_secs(1), ..Config::default() }, storage, tcp)
+            .await
+            .unwrap();
+    let replica =
+        Replica::start(&node, GROUP, Origin::Members(members.clone()), Machine::new(Scanning)).await.unwrap();
+    server.serve_replica(&replica);
+    let local = replica.handle();
+    local.call(&()).await.unwrap();
+    let (_end, may_end) = std::sync::mpsc::channel();
+    *SCAN_MAY_END.lock().unwrap() = Some(may_end);
+    tokio::spawn(local.query_with(STALE, &()));
+    SCAN_HAS_BEGUN.notified().await;
+
+    let remote = client::connect::<Scanning>(config(&members)).await.unwrap();
+    let untyped = client::Client::connect(config(&members)).await.unwrap();
+    let (near, far, bytes) = tokio::join!(
+        local.query_with(STALE, &()),
+        remote.query_with(STALE, &()),
+        untyped.query(STALE, encode_query(&()).unwrap())
+    );
+    assert_eq!(
+        [near, far].map(|it| it.unwrap_err().unavailable_cause()),
+        [Some(UnavailableCause::ReadersBusy); 2]
+    );
+    assert_eq!(bytes, Err(ReadError::Expired));
 }

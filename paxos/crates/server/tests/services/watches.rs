@@ -238,7 +238,10 @@ async fn a_sharded_node_has_more_watches_than_requests_in_flight_and_ends_them_w
     timeout(MINUTE, service.wait_for(&"lock".into(), BTreeMap::is_empty)).await.unwrap().unwrap();
     assert!(matches!(service.watch(&"x".repeat(20_000)).next().await, Err(Error::Rejected(_))));
     node.shutdown().await;
-    assert_eq!(waiting.join_all().await, [Err(Error::Unavailable("this node is shutting down".into()))]);
+    assert_eq!(
+        waiting.join_all().await,
+        [Err(Error::unavailable(paxos::service::UnavailableCause::Stopped, "this node is shutting down"))]
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,420 @@
+//! What a program, or an HTTP client, can tell from an error.
+
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use axum::{http::header::RETRY_AFTER, response::IntoResponse};
+use bytes::Bytes;
+use paxos::{
+    Chosen, MachineError, QueryError, Read, Slot, SnapshotSource, StateMachine,
+    interpreter::Interpreter,
+    node::Condition,
+    service::{
+        Endpoint, Error, Handle, IdempotencyKey, Machine,
+        UnavailableCause::{self, *},
+    },
+    sessions::Sessions,
+    typed::{Service, Typed, TypedStateMachine},
+};
+use paxos_server::{
+    HttpError,
+    kv::{self, Fault, KvService, Table, View},
+    sql::{self, SqlService, sqlx},
+    testing::Cluster,
+};
+use serde::{Deserialize, Serialize};
+use tokio::{task::JoinSet, time::sleep};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Ask {
+    Nothing,
+    Panic(String),
+    Reject(String),
+    Undecodable,
+    Damaged,
+    FullDisk,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Probe;
+
+impl TypedStateMachine for Probe {
+    type Command = String;
+    type Reply = ();
+    type Query = Ask;
+    type Answer = ();
+
+    fn apply(&mut self, _: String) {}
+
+    fn query(&self, _: Ask) {}
+
+    fn try_query(&self, ask: Ask) -> Result<(), QueryError> {
+        match ask {
+            Ask::Nothing => Ok(()),
+            Ask::Panic(why) => panic!("{why}"),
+            Ask::Reject(why) => Err(QueryError::new(why)),
+            Ask::Undecodable => Err(QueryError::internal("a value is not a number")),
+            Ask::Damaged => {
+                Err(QueryError::new(format!("in a wrapper ({})", QueryError::damaged("a bad page"))))
+            }
+            Ask::FullDisk => Err(QueryError::unavailable("the disk is full")),
+        }
+    }
+}
+
+struct KvProbe;
+
+impl KvService for KvProbe {
+    type Command = String;
+    type Reply = ();
+    type Rejection = ();
+    type Query = Ask;
+    type Answer = ();
+
+    fn apply(tx: &mut kv::Transaction, text: String) -> kv::Outcome<Self> {
+        Ok(tx.put(Table::<String, String>::new("t"), &"key".into(), &text)?)
+    }
+
+    fn query(view: &View, ask: Ask) -> Result<(), Fault> {
+        let key = match ask {
+            Ask::Panic(why) => panic!("{why}"),
+            Ask::Reject(why) => why.repeat(20_000),
+            _ => "key".into(),
+        };
+        view.get(Table::<String, u64>::new("t"), &key).map(drop)
+    }
+}
+
+struct SqlProbe;
+
+impl SqlService for SqlProbe {
+    type Command = String;
+    type Reply = ();
+    type Rejection = ();
+    type Query = Ask;
+    type Answer = ();
+
+    const MIGRATIONS: &[&str] = &["CREATE TABLE t (value)"];
+
+    async fn apply(tx: &mut sql::Transaction, text: String) -> sql::Outcome<Self> {
+        sqlx::query("INSERT INTO t VALUES (?)").bind(text).execute(tx).await?;
+        Ok(())
+    }
+
+    async fn query(database: &mut sqlx::SqliteConnection, ask: Ask) -> sqlx::Result<()> {
+        let query = match ask {
+            Ask::Panic(why) => panic!("{why}"),
+            Ask::Reject(path) => sqlx::query_scalar("SELECT json_extract('{}', ?)").bind(path),
+            _ => sqlx::query_scalar("SELECT value FROM t"),
+        };
+        query.fetch_one(database).await.map(|_: i64| ())
+    }
+}
+
+/// The status, and the seconds in `Retry-After`.
+fn over_http(error: Error) -> (u16, Option<u32>) {
+    let response = HttpError::from(error).into_response();
+    let seconds = response.headers().get(RETRY_AFTER).map(|value| value.to_str().unwrap().parse().unwrap());
+    (response.status().as_u16(), seconds)
+}
+
+fn local_and_remote<S: Service>(cluster: &Cluster<S>) -> [Handle<S>; 2] {
+    [cluster.replica(1).handle(), cluster.handle()]
+}
+
+/// The causes of a call, a query and a watch that all fail.
+async fn causes<S: Service<Command = String, Query = Ask>>(
+    handle: &Handle<S>,
+) -> [Option<UnavailableCause>; 3] {
+    let mut watch = handle.watch(&Ask::Nothing);
+    let (call, query, watched) =
+        tokio::join!(handle.call(&String::new()), handle.query(&Ask::Nothing), watch.next());
+    [call.err(), query.err(), watched.err()].map(|error| {
+        let error = error.unwrap();
+        assert!(!error.to_string().contains('['), "a code or a marker shows: {error}");
+        error.unavailable_cause()
+    })
+}
+
+async fn blames_the_service_or_the_client<S: Service<Command = String, Query = Ask, Answer = ()>>(
+    cluster: Cluster<S>,
+) {
+    assert!(cluster.handle().call(&"text".into()).await.is_ok());
+    for handle in local_and_remote(&cluster) {
+        for (ask, status) in
+            [(Ask::Panic("a bug".into()), 500), (Ask::Undecodable, 500), (Ask::Reject("?".into()), 400)]
+        {
+            for error in [handle.query(&ask).await.unwrap_err(), handle.watch(&ask).next().await.unwrap_err()]
+            {
+                assert!(matches!(error, Error::Rejected(_)) && !error.to_string().contains('['), "{error:?}");
+                assert_eq!(over_http(error), (status, None), "{ask:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_in_memory_gets_500_for_its_own_failure_and_400_for_a_bad_request() {
+    blames_the_service_or_the_client(Cluster::start(Probe).await).await;
+}
+
+#[tokio::test]
+async fn a_key_value_query_gets_500_for_its_own_failure_and_400_for_a_bad_request() {
+    blames_the_service_or_the_client(
+        Cluster::start_with(|directory| kv::open::<KvProbe>(directory, &kv::LEVELDB)).await,
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn a_sqlite_query_gets_500_for_its_own_failure_and_400_for_a_bad_request() {
+    blames_the_service_or_the_client(Cluster::<sql::SqlMachine<SqlProbe>>::start_sql().await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn text_from_a_client_imitates_neither_a_marker_nor_a_code() {
+    let cluster = Cluster::start(Probe).await;
+    for handle in local_and_remote(&cluster) {
+        let Err(Error::Rejected(internal)) = handle.query(&Ask::Undecodable).await else { panic!() };
+        let Err(Error::Unavailable(damaged)) = handle.query(&Ask::Damaged).await else { panic!() };
+        let Err(Error::Unavailable(full)) = handle.query(&Ask::FullDisk).await else { panic!() };
+        for text in [format!("{internal} [paxos:none]"), internal, damaged, full] {
+            let error = handle.query(&Ask::Reject(text.clone())).await.unwrap_err();
+            assert!(error.to_string().ends_with(&text), "{error}");
+            assert_eq!(over_http(error), (400, None), "{text}");
+            assert_eq!(over_http(handle.query(&Ask::Panic(text)).await.unwrap_err()), (500, None));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_that_hits_damage_or_a_full_disk_says_so_without_the_marker() {
+    let cluster = Cluster::start(Probe).await;
+    for handle in local_and_remote(&cluster) {
+        for (ask, cause) in [(Ask::Damaged, Withheld), (Ask::FullDisk, Waiting)] {
+            let error = handle.query(&ask).await.unwrap_err();
+            assert_eq!(error.unavailable_cause(), Some(cause), "{error}");
+            assert!(!format!("{error:?}").contains("[#"), "{error:?}");
+        }
+    }
+}
+
+#[derive(Default)]
+struct Script {
+    health: Option<MachineError>,
+    has_other_interpreter: bool,
+}
+
+struct Scripted(Typed<Probe>, Arc<Mutex<Script>>);
+
+impl Service for Scripted {
+    type Command = String;
+    type Reply = ();
+    type Query = Ask;
+    type Answer = ();
+}
+
+impl StateMachine for Scripted {
+    fn applied(&self) -> Slot {
+        self.0.applied()
+    }
+
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        self.0.apply(chosen, replies)
+    }
+
+    fn query(&self, query: Bytes) -> Bytes {
+        self.0.query(query)
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
+        self.0.restore(upto, from)
+    }
+
+    fn health(&self) -> Result<(), MachineError> {
+        let health = &self.1.lock().unwrap().health;
+        health
+            .as_ref()
+            .map_or(Ok(()), |error| Err(MachineError::new(format!("a wrapper says: {error}, again"))))
+    }
+
+    fn interpreter(&self) -> Option<Interpreter> {
+        let mut interpreter = Interpreter::new("another interpreter", 2, 0);
+        interpreter.declare(1);
+        interpreter.check(Slot::ZERO);
+        self.1.lock().unwrap().has_other_interpreter.then_some(interpreter)
+    }
+}
+
+async fn scripted() -> (Cluster<Scripted>, Arc<Mutex<Script>>) {
+    let script = Arc::<Mutex<Script>>::default();
+    let shared = script.clone();
+    let open = move |_: &_| Ok(Machine::from(Sessions::new(Scripted(Typed::new(Probe), shared.clone()))));
+    (Cluster::start_with(open).await, script)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_waits_says_so_through_any_wrapper_and_shows_no_marker() {
+    let (cluster, script) = scripted().await;
+    script.lock().unwrap().health = Some(MachineError::unavailable("the disk is full"));
+    sleep(SECOND).await;
+    let group = cluster.replica(1).group().clone();
+    assert_eq!(group.condition(), Condition::Waiting);
+    assert!(!format!("{:?} {:?}", group.alarms().list(), group.status().await).contains("[#"));
+    for handle in local_and_remote(&cluster) {
+        assert_eq!(causes(&handle).await, [Some(Waiting); 3]);
+    }
+    *script.lock().unwrap() = Script::default();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_withholds_its_state_says_so_and_shows_no_marker() {
+    let (mut cluster, script) = scripted().await;
+    // It can neither be repaired, nor learn that no peer has a better state.
+    cluster.kill(2).await;
+    cluster.kill(3).await;
+    script.lock().unwrap().health = Some(MachineError::damaged("a bad page"));
+    let replica = cluster.replica(1);
+    let _ = replica.handle().query(&Ask::Nothing).await;
+    assert_eq!(replica.group().condition(), Condition::Withheld);
+    assert!(!format!("{:?}", replica.group().alarms().list()).contains("[#"));
+    for handle in local_and_remote(&cluster) {
+        assert_eq!(handle.query(&Ask::Nothing).await.unwrap_err().unavailable_cause(), Some(Withheld));
+    }
+    *script.lock().unwrap() = Script::default();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_on_standby_says_so() {
+    let (mut cluster, script) = scripted().await;
+    script.lock().unwrap().has_other_interpreter = true;
+    for node in 1..=3 {
+        cluster.restart(node).await;
+    }
+    sleep(30 * SECOND).await;
+    for handle in local_and_remote(&cluster) {
+        assert_eq!(causes(&handle).await, [Some(Standby); 3]);
+    }
+    *script.lock().unwrap() = Script::default();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_that_only_quotes_another_kind_halts_the_replica() {
+    for quoted in [MachineError::damaged("a"), MachineError::unavailable("b"), MachineError::outdated("c")] {
+        let (cluster, script) = scripted().await;
+        script.lock().unwrap().health = Some(quoted.unmarked());
+        sleep(SECOND).await;
+        let replica = cluster.replica(1);
+        assert_eq!(replica.group().condition(), Condition::Halted { awaits_operator: false });
+        assert_eq!(causes(&replica.handle()).await, [Some(Stopped); 3]);
+        *script.lock().unwrap() = Script::default();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_majority_differs_from_a_lagging_replica_and_from_an_unreachable_service() {
+    let mut cluster = Cluster::start(Probe).await;
+    let handles = local_and_remote(&cluster);
+    for handle in &handles {
+        let late = handle.query_with(Read::Stale { at_least: Slot(1 << 40) }, &Ask::Nothing).await;
+        assert_eq!(late.unwrap_err().unavailable_cause(), Some(TimedOut));
+    }
+    cluster.kill(2).await;
+    cluster.kill(3).await;
+    sleep(10 * SECOND).await;
+    for handle in &handles {
+        assert_eq!(causes(handle).await, [Some(NoLeader); 3]);
+    }
+    cluster.kill(1).await;
+    sleep(10 * SECOND).await;
+    assert_eq!(causes(&handles[1]).await, [Some(Unreachable); 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_wait_out_a_lost_majority_do_not_blame_overload() {
+    for is_remote in [false, true] {
+        let cluster = Cluster::start(Probe).await;
+        let leader = cluster.leader().await;
+        let handle = if is_remote { cluster.handle() } else { cluster.replica(leader).handle() };
+        handle.call(&String::new()).await.unwrap();
+        (1..=3).for_each(|node| cluster.partition(node));
+        let mut calls = JoinSet::new();
+        for _ in 0..120 {
+            calls.spawn(handle.call(&"x".repeat(1_000)));
+            sleep(SECOND / 10).await;
+        }
+        cluster.heal();
+        let causes: Vec<_> =
+            calls.join_all().await.into_iter().filter_map(|it| it.err()?.unavailable_cause()).collect();
+        assert!(!causes.is_empty() && causes.iter().all(|cause| *cause == NoLeader), "{causes:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_full_queue_is_overload_only_while_there_is_a_leader() {
+    let cluster = Cluster::start(Probe).await;
+    let handle = cluster.replica(1).handle();
+    handle.query(&Ask::Nothing).await.unwrap();
+    for expected in [Overloaded, NoLeader] {
+        let queries: JoinSet<_> =
+            (0..20_000).map(|_| handle.query(&Ask::Reject("x".repeat(4_000)))).collect();
+        let causes: Vec<_> =
+            queries.join_all().await.into_iter().filter_map(|it| it.err()?.unavailable_cause()).collect();
+        assert!(!causes.is_empty() && causes.iter().all(|cause| *cause == expected), "{:?}", causes.first());
+        cluster.partition(1);
+        sleep(10 * SECOND).await;
+    }
+}
+
+/// Replies as a group does whose table of idempotency keys is full.
+struct FullTable;
+
+#[async_trait]
+impl Endpoint for FullTable {
+    async fn call(&self, _: Bytes) -> Result<Bytes, Error> {
+        Ok(Bytes::from_static(&[0xff, 1]))
+    }
+
+    async fn query(&self, _: Read, _: Bytes) -> Result<Bytes, Error> {
+        Err(Error::Unavailable("the error of a program that gives no cause".into()))
+    }
+}
+
+#[tokio::test]
+async fn a_full_table_of_keys_has_its_own_cause_and_a_plain_string_has_none() {
+    let handle = Handle::<Probe>::new(FullTable);
+    let refused = handle.call_with_key(IdempotencyKey::new("key").unwrap(), &String::new()).await;
+    assert_eq!(refused.unwrap_err().unavailable_cause(), Some(TooManyKeys));
+    assert_eq!(handle.query(&Ask::Nothing).await.unwrap_err().unavailable_cause(), Some(Other));
+    assert_eq!(Error::Unknown.unavailable_cause(), None);
+}
+
+#[test]
+fn a_503_has_retry_after_only_if_waiting_helps() {
+    let waits = [
+        (Overloaded, 1),
+        (ReadersBusy, 1),
+        (TimedOut, 1),
+        (NoLeader, 2),
+        (Unreachable, 2),
+        (TooManyKeys, 60),
+    ];
+    let others = [Withheld, Standby, Waiting, Paused, Stopped, Removed, Other].map(|cause| (cause, None));
+    for (cause, seconds) in waits.map(|(cause, seconds)| (cause, Some(seconds))).into_iter().chain(others) {
+        let error = Error::unavailable(cause, "why");
+        assert_eq!(error.unavailable_cause(), Some(cause));
+        assert_eq!(HttpError::from(error.clone()).to_string(), "the service is unavailable: why");
+        assert_eq!(over_http(error), (503, seconds));
+    }
+}
