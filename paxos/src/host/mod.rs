@@ -57,6 +57,7 @@ mod digest;
 mod end;
 mod event;
 mod evidence;
+mod fault;
 mod foreign;
 mod freshness;
 mod health;
@@ -82,7 +83,7 @@ mod waiting;
 
 pub(crate) use self::{
     any_machine::AnyMachine,
-    context::{Budget, ON_STANDBY, Settings},
+    context::{Budget, STANDBY_REFUSAL, Settings},
     cycle::{Host, Setup},
     end::End,
     event::{Event, Loaded, Request},
