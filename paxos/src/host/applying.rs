@@ -8,6 +8,7 @@ use super::{
     condition::Condition,
     context::{Budget, Context},
     end::End,
+    fault::Fault,
     health::Cause,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind},
@@ -16,7 +17,7 @@ use super::{
     run::{Applied, Run},
     steps::Step,
 };
-use crate::{state_machine::MachineError, types::Time};
+use crate::types::Time;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -155,7 +156,7 @@ impl Applying {
 
     /// The machine is unavailable between two runs.
     #[cold]
-    pub(super) fn wait<I: Io>(&mut self, cx: &mut Context<'_, I>, error: &MachineError) {
+    pub(super) fn wait<I: Io>(&mut self, cx: &mut Context<'_, I>, error: &Fault) {
         if self.check_at.is_none() && !cx.machine.steps.is_paused {
             self.check_at = Some(cx.now.plus(HEALTH_INTERVAL));
             cx.group.guard.begin_wait(cx.machine.applied().next(), error);

@@ -5,7 +5,8 @@ use std::{
     string::{String, ToString},
 };
 
-use crate::{state_machine::MachineError, types::Quarantine};
+use super::fault::Fault;
+use crate::{state_machine::FaultKind, types::Quarantine};
 
 /// Why a group ends.
 #[derive(Debug)]
@@ -30,7 +31,11 @@ impl End {
         }
     }
 
-    pub(super) fn of_failure(error: &MachineError) -> Self {
-        if error.is_outdated() { Self::Stuck(error.to_string()) } else { Self::Halted(error.to_string()) }
+    pub(super) fn of_failure(error: &Fault) -> Self {
+        if error.kind == FaultKind::Outdated {
+            Self::Stuck(error.to_string())
+        } else {
+            Self::Halted(error.to_string())
+        }
     }
 }

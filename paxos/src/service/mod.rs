@@ -97,6 +97,7 @@ mod history;
 mod idempotency;
 mod intake;
 mod key_monitor;
+mod leader_history;
 mod leading;
 mod local;
 mod machine;
@@ -118,6 +119,7 @@ pub use self::{
     endpoint::Cursor,
     format::{raise, stamp, time_of},
     idempotency::KeptReplies,
+    leader_history::LeaderHistory,
 };
 pub use self::{
     endpoint::Endpoint,
@@ -131,6 +133,8 @@ pub use self::{
     replica::{Origin, Replica},
     watch::Watch,
 };
+#[doc(inline)]
+pub use crate::cause::UnavailableCause;
 pub use crate::typed::context::{
     Context, available_since, changed, changed_all, downtime, fencing_token, now, seed, version,
 };
