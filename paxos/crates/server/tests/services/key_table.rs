@@ -49,9 +49,8 @@ async fn a_restored_table_is_reported_until_its_keys_expire_on_an_idle_group() {
     let wall = SystemTime::now();
     let storage = paxos_backends::Memory::volatile(Owner { cluster: ClusterId(1), node: id });
     let builder = Node::builder(storage, paxos_transports::Network::new().transport(id));
-    let mut config = paxos::node::Config::default();
     // With threads, a paused clock would advance while they work.
-    config.storage_thread = false;
+    let config = paxos::node::Config { storage_thread: false, ..Default::default() };
     let node = builder.config(config).wall_clock(move || wall + began.elapsed()).spawn().await.unwrap();
     let origin = Origin::Members(Membership::new([Member::voter(id, "here")]));
     let replica = Replica::start(&node, GroupId(1), origin, restored(wall)).await.unwrap();
