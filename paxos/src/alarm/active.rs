@@ -8,6 +8,8 @@ use crate::{
     types::{GroupId, NodeId},
 };
 
+const LOG_TARGET: &str = "paxos::alarm";
+
 /// A problem that needs an operator's attention. It displays as a sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -126,7 +128,7 @@ impl Alarms {
         for ended in before.iter().filter(|old| now.iter().all(|alarm| alarm.peer != old.peer)) {
             let group = self.group.map(|group| group.0);
             let peer = ended.peer.map(|peer| peer.0);
-            tracing::info!(node = %self.node, group, peer, kind = kind.name(), "an alarm has ended");
+            tracing::info!(target: LOG_TARGET, node = %self.node, group, peer, kind = kind.name(), "an alarm has ended");
         }
     }
 
@@ -134,9 +136,9 @@ impl Alarms {
         let node = self.node;
         let kind = alarm.kind.name();
         match alarm.kind.severity() {
-            Severity::Notice => tracing::info!(%node, kind, "{alarm}"),
-            Severity::Warning => tracing::warn!(%node, kind, "alarm: {alarm}"),
-            Severity::Critical => tracing::error!(%node, kind, "alarm: {alarm}"),
+            Severity::Notice => tracing::info!(target: LOG_TARGET, %node, kind, "{alarm}"),
+            Severity::Warning => tracing::warn!(target: LOG_TARGET, %node, kind, "alarm: {alarm}"),
+            Severity::Critical => tracing::error!(target: LOG_TARGET, %node, kind, "alarm: {alarm}"),
         }
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! - its reply is an `Err`, and the timer is the same as before,
 //! - the state had the same digest before and after it, which is only sampled, or
-//! - the timer has been the same for [`MAX_REPEATS`] runs.
+//! - the timer has had the same time and command for [`MAX_REPEATS`] runs.
 //!
 //! Only futile runs are followed by a pause, or raise an alarm.
 
@@ -19,7 +19,7 @@ pub(super) const ALARM_DELAY: Duration = Duration::from_secs(10);
 /// A new leader watches a failure for this long, even if it has lasted under its predecessors.
 const MIN_ALARM_DELAY: Duration = Duration::from_secs(1);
 /// Ends a loop that changes the state, which nothing else distinguishes from a backlog.
-const MAX_REPEATS: u32 = 100_000;
+const MAX_REPEATS: u32 = 10_000;
 /// A few errors in a row must not slow a backlog.
 const FUTILE_RUNS_WITHOUT_PAUSE: u32 = 10;
 const MIN_PAUSE: Duration = Duration::from_millis(10);
@@ -61,6 +61,8 @@ pub(super) struct Streak {
     inherited: Duration,
     last: Option<Timer>,
     repeats: u32,
+    /// The repeats with exactly the same time. A long backlog may be due `now`.
+    exact_repeats: u32,
     compared_at: Instant,
     uncompared_runs: u32,
     /// Whether the latest comparison has found no effect.
@@ -82,6 +84,7 @@ impl Streak {
             inherited,
             last: None,
             repeats: 0,
+            exact_repeats: 0,
             compared_at: now,
             uncompared_runs: 0,
             is_inert: false,
@@ -101,6 +104,8 @@ impl Streak {
     }
 
     pub(super) fn judge(&mut self, run: Run, now: Instant) -> Verdict {
+        let is_same = self.last.as_ref() == Some(&run.timer);
+        self.exact_repeats = if is_same { self.exact_repeats.saturating_add(1) } else { 1 };
         let is_repeat = self.last.replace(run.timer.clone()).is_some_and(|last| run.repeats(&last));
         self.repeats = if is_repeat { self.repeats.saturating_add(1) } else { 1 };
         self.uncompared_runs = self.uncompared_runs.saturating_add(1);
@@ -124,7 +129,7 @@ impl Streak {
         let what = match &run.refusal {
             Some(refusal) if is_unchanged || self.is_inert => format!("is refused ({refusal})"),
             _ if self.is_inert => "changes nothing".into(),
-            _ if self.repeats >= MAX_REPEATS => {
+            _ if self.exact_repeats >= MAX_REPEATS => {
                 format!("has run {MAX_REPEATS} times without moving or clearing it")
             }
             _ => return None,

@@ -162,12 +162,12 @@ async fn a_timer_runs_once_although_two_leaders_propose_it() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = ".ci/full repetitions"]
+#[ignore = "slow"]
 async fn a_timer_that_never_moves_is_slowed_and_raises_an_alarm() {
     let cluster = Cluster::start(Bell::default()).await;
     cluster.handle().call(&Action::Start(Duration::ZERO)).await.unwrap();
     sleep(MINUTE).await;
-    assert!((100_000..100_100).contains(&cluster.handle().query(&()).await.unwrap().0));
+    assert!((10_000..10_100).contains(&cluster.handle().query(&()).await.unwrap().0));
     assert_eq!(cluster.replica(cluster.leader().await).group().metrics().alarms.get(), 1);
     assert!(cluster.replica(cluster.leader().await).timer_alarm().unwrap().contains("without moving"));
 }
