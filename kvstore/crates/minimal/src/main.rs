@@ -10,23 +10,23 @@
 //! # One process per node: also run this with --id 2 and --id 3. Then `kill -9` any of them.
 //! cargo run -p kvstore-minimal --features wal -- --id 1 --peers 127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
 //! ```
+//! The data is in `minimal-data/`, where a durable log reserves up to 120 MB per node. Delete that directory to
+//! start again, and before you change `--peers`. A node may lose its data, but must never get an older copy.
 //!
-//! | It omits | See |
-//! |---|---|
-//! | typed commands, exactly-once retries, remote clients | `paxos/book/library/service.md` |
-//! | logging, metrics, backups, membership changes | `paxos/book/library/server.md` |
-//! | TLS: anyone who can reach a node's port can act as a peer | `paxos/book/operations/tls.md` |
-//! | state that does not fit in memory | `paxos/book/library/key-value.md` |
-//! | the Redis protocol and data types | `paxos/book/kvstore/deploying.md` |
+//! It omits:
+//! - typed commands, exactly-once retries, remote clients (`paxos/book/library/service.md`)
+//! - logging, metrics, backups, membership changes (`paxos/book/library/server.md`)
+//! - TLS, so anyone who can reach a node's port can act as a peer (`paxos/book/operations/tls.md`)
+//! - state that does not fit in memory (`paxos/book/library/key-value.md`)
+//! - the Redis protocol and data types (`paxos/book/kvstore/deploying.md`)
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     error::Error,
-    fs,
     io::{self, BufRead, Read as _, Write},
     net::SocketAddr,
-    path::{Path, PathBuf},
-    process::ExitCode,
+    path::PathBuf,
+    process::{ExitCode, exit},
     time::Duration,
 };
 
@@ -43,7 +43,8 @@ use paxos_transports::{Network, Tcp, TcpConfig};
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 const USAGE: &str = "usage: kvstore-minimal [--storage NAME] [--data-dir DIR] [--id N --peers IP:PORT,...]";
-const COMMANDS: &str = "put KEY VALUE, get KEY, delete KEY or leader; keys and values are single words";
+const COMMANDS: &str = "put KEY VALUE, get KEY, delete KEY, leader or quit; keys and values are single words";
+const HINT: &str = "is a majority of the nodes running, with the same --peers?";
 const NOT_FOUND: &str = "(not found)";
 const MAX_LINE_BYTES: usize = 64 * 1024;
 /// How long a request waits for a majority.
@@ -125,7 +126,18 @@ async fn assemble(
     config.replica.max_cache_bytes = 1024;
     let node = Node::builder(storage, transport).config(config).snapshots(snapshots).spawn().await?;
     let group = node.add_group(GroupId(1), members, machine).await?;
+    tokio::spawn(exit_if_halted(group.clone()));
     Ok((node, group))
+}
+
+/// A replica halts if its disk fails, or if its log contradicts the others'.
+async fn exit_if_halted(group: Group) {
+    let why = group.wait_halted().await;
+    // A shutdown ends the wait too.
+    if group.metrics().halted.get() > 0 {
+        eprintln!("error: node {} has halted: {why}", group.node());
+        exit(1);
+    }
 }
 
 /// Opens the stores of node `id`, and starts it.
@@ -160,41 +172,30 @@ async fn run_in_process(options: &Options) -> Result<()> {
     if failures > 0 { Err(format!("{failures} of the lines failed").into()) } else { Ok(()) }
 }
 
-/// Runs one node until it is killed, which is safe at any moment, or until it halts.
+/// Runs one node until it is killed, which is safe at any moment.
 async fn run_on_tcp(options: &Options, id: NodeId, address: &str) -> Result<()> {
     let transport = Tcp::bind(TcpConfig::new(address))?;
-    if !options.backend.is_durable() {
-        refuse_restart(&options.data_dir, id)?;
-    }
     // Dropping the node would stop it.
     let (_node, group) = start(options, id, transport).await?;
-    // In the background, reading the terminal now fails instead of suspending the process.
+    // In the background, reading the terminal now ends the console instead of suspending the process.
     SigSet::from(Signal::SIGTTIN).thread_block()?;
-    match console(std::slice::from_ref(&group)).await {
-        Ok(_) => eprintln!("the input has ended; node {id} keeps serving its peers"),
-        Err(error) => eprintln!("the console failed: {error}; node {id} keeps serving its peers"),
-    }
-    Err(group.wait_halted().await.into())
-}
-
-/// Paxos is safe only if a voter remembers its votes, so a node in memory must never rejoin its peers.
-fn refuse_restart(data_dir: &Path, id: NodeId) -> Result<()> {
-    let marker = data_dir.join(format!("node-{id}.started"));
-    if marker.exists() {
-        let advice = format!("stop all nodes, then delete the .started files in {}", data_dir.display());
-        return Err(format!("node {id} ran in memory, and has forgotten its votes: {advice}").into());
-    }
-    fs::create_dir_all(data_dir)?;
-    Ok(fs::File::create_new(marker)?.sync_all()?)
+    let _ = console(&[group]).await;
+    eprintln!("no more input; node {id} keeps serving its peers");
+    std::future::pending().await
 }
 
 /// Answers each line of the input with one line, and counts the failures. Any node can serve any request,
 /// so the `groups` take turns. Reading blocks only the main thread, on which no node runs.
 async fn console(groups: &[Group]) -> io::Result<usize> {
-    eprintln!("Type {COMMANDS}. Ctrl-C exits.");
+    eprintln!("Type {COMMANDS}.");
     let mut failures = 0;
     for group in groups.iter().cycle() {
         let Some(line) = read_line(&mut io::stdin().lock())? else { break };
+        match line.trim_ascii() {
+            b"" => continue,
+            b"quit" => exit((failures > 0).into()),
+            _ => {}
+        }
         let answer = execute(group, &line).await.unwrap_or_else(|error| {
             failures += 1;
             format!("error: {error}")
@@ -209,16 +210,20 @@ async fn execute(group: &Group, line: &[u8]) -> Result<String> {
         return Err(format!("the line is longer than {MAX_LINE_BYTES} bytes").into());
     }
     let line = str::from_utf8(line).map_err(|_| "the line is not valid UTF-8")?;
+    let unanswered = |error| format!("{error}; {HINT}");
     let reply = match words(line)[..] {
         ["put", _, _] | ["delete", _] => match group.propose_within(line.to_owned().into(), TIMEOUT).await {
             Ok(reply) => reply,
-            Err(error) if error.is_definite() => Err(format!("the write did not happen: {error}"))?,
+            Err(error) if error.is_definite() => Err(format!("the write did not happen: {error}; {HINT}"))?,
             // The command may be in some node's log, where a later leader can still choose it.
-            Err(error) => Err(format!("the write may have happened: {error}"))?,
+            Err(error) => Err(format!("the write may have happened: {error}; {HINT}"))?,
         },
         // Sees every write that any node has acknowledged.
-        ["get", key] => group.query(Read::Linearizable, key.to_owned().into()).await?,
-        ["leader"] => format!("node {}", group.leader().borrow().ok_or("no leader is known")?.node).into(),
+        ["get", key] => group.query(Read::Linearizable, key.to_owned().into()).await.map_err(unanswered)?,
+        ["leader"] => {
+            group.read_barrier().await.map_err(unanswered)?;
+            format!("node {}", group.leader().borrow().ok_or("no leader is known")?.node).into()
+        }
         _ => Err(format!("expected {COMMANDS}"))?,
     };
     Ok(String::from_utf8(reply.into())?)
@@ -263,8 +268,9 @@ fn parse_options() -> Result<Options> {
             _ => Err(format!("{}: unknown flag, or invalid value", flag.display()))?,
         }
     }
-    for peer in &peers {
-        peer.parse::<SocketAddr>().map_err(|_| format!("--peers: '{peer}' is not IP:PORT"))?;
+    let addresses: BTreeSet<SocketAddr> = peers.iter().filter_map(|peer| peer.parse().ok()).collect();
+    if addresses.len() < peers.len() {
+        return Err("--peers needs a different IP:PORT for each node".into());
     }
     let own = (1..).map(NodeId).zip(peers.clone()).find(|(node, _)| Some(node.0) == id);
     if id.is_none() && peers.is_empty() {
@@ -290,7 +296,5 @@ async fn main() -> ExitCode {
         Some((id, address)) => run_on_tcp(&options, *id, address).await,
         None => run_in_process(&options).await,
     };
-    let Err(error) = outcome else { return ExitCode::SUCCESS };
-    eprintln!("error: {error}");
-    ExitCode::FAILURE
+    outcome.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

@@ -160,12 +160,19 @@ fn the_pages_that_the_header_names_exist() {
 #[test]
 fn piped_lines_are_answered_in_order_and_memory_leaves_no_files() {
     let directory = TempDir::new().unwrap();
-    let input = "get a\nput a 1\nget a\n  put\ta  grün \r\nget a\ndelete a\ndelete a\nget a";
+    let input = "get a\nput a 1\nget a\n  put\ta  grün \r\nget a\ndelete a\n\ndelete a\nget a";
     let ended = run(directory.path(), "--storage memory", input);
     assert_eq!(ended.answers, [NOT_FOUND, "OK", "1", "OK", "grün", "OK", NOT_FOUND, NOT_FOUND]);
     assert_eq!(ended.status, Some(0), "{ended:?}");
     assert!(ended.log.contains("node 3: memory"), "{ended:?}");
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn leader_waits_for_the_election_and_quit_ends_the_program() {
+    let ended = run(TempDir::new().unwrap().path(), "--storage memory", "leader\nquit\nget a\n");
+    assert!(matches!(&ended.answers[..], [leader] if leader.starts_with("node ")), "{ended:?}");
+    assert_eq!(ended.status, Some(0), "{ended:?}");
 }
 
 #[test]
@@ -183,8 +190,7 @@ fn the_features_pick_the_backend() {
 #[test]
 fn a_wrong_line_gets_a_message_and_changes_nothing() {
     let huge = format!("put a {} put a 2", "x".repeat(1 << 20));
-    let lines: [(&[u8], &str); 9] = [
-        (b"", "expected put KEY VALUE"),
+    let lines: [(&[u8], &str); 8] = [
         (b"set a 2", "expected put KEY VALUE"),
         (b"put a", "expected put KEY VALUE"),
         (b"get", "expected put KEY VALUE"),
@@ -201,7 +207,7 @@ fn a_wrong_line_gets_a_message_and_changes_nothing() {
         assert!(answer.starts_with("error: ") && answer.contains(expected), "{answer}");
     }
     assert_eq!(ended.answers.last().unwrap(), "1");
-    assert!(ended.status == Some(1) && ended.log.contains("9 of the lines failed"), "{ended:?}");
+    assert!(ended.status == Some(1) && ended.log.contains("8 of the lines failed"), "{ended:?}");
 }
 
 #[test]
@@ -224,7 +230,8 @@ fn wrong_arguments_print_the_usage_and_create_nothing() {
         (format!("--peers {peer}"), "--id must be the position"),
         (format!("--id 0 --peers {peer}"), "--id must be the position"),
         (format!("--id 2 --peers {peer}"), "--id must be the position"),
-        (format!("--id 1 --peers {HOST}"), "is not IP:PORT"),
+        (format!("--id 1 --peers {HOST}"), "a different IP:PORT"),
+        (format!("--id 1 --peers {peer},{peer}"), "a different IP:PORT"),
     ] {
         let ended = run(directory.path(), &arguments, "");
         assert_eq!(ended.status, Some(2), "{arguments}: {ended:?}");
@@ -344,14 +351,33 @@ fn a_node_that_was_down_catches_up_from_the_snapshot_of_a_peer() {
 }
 
 #[test]
-fn a_node_in_memory_does_not_rejoin_after_a_kill() {
+fn a_node_in_memory_gets_the_data_from_its_peers_after_a_kill() {
     let mut cluster = Cluster::running("memory");
     NODES.into_iter().for_each(|node| cluster.node(node).write(node..node + 1));
     let [leader, survivor, _] = cluster.leader_first();
     cluster.processes.kill(leader);
-    let ended = run(cluster.directory.path(), &cluster.arguments(leader), "");
-    assert!(ended.status == Some(1) && ended.log.contains("has forgotten its votes"), "{ended:?}");
-    cluster.node(survivor).verify(1..4);
+    cluster.node(survivor).write(4..5);
+    cluster.start(leader);
+    cluster.node(leader).verify(1..5);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_with_an_older_copy_of_its_data_says_so_and_exits() {
+    let mut cluster = Cluster::running("wal");
+    cluster.node(3).write(0..1);
+    cluster.processes.kill(3);
+    let data = cluster.directory.path().join("minimal-data/wal-tcp/node-3");
+    let copy = cluster.directory.path().join("copy");
+    assert!(Command::new("cp").arg("-R").args([&data, &copy]).status().unwrap().success());
+    cluster.start(3);
+    cluster.node(3).write(1..PAST_A_SNAPSHOT);
+    cluster.processes.kill(3);
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(copy, data).unwrap();
+    cluster.start(3);
+    cluster.wait_for_log(3, "error: node 3 has halted: this replica is quarantined");
+    assert_eq!(cluster.processes.wait(3).code(), Some(1));
 }
 
 #[test]
@@ -381,7 +407,7 @@ fn a_node_keeps_serving_in_the_background_of_a_terminal() {
     let mut script = Command::new("script");
     script.args(["-qc", &shell, "/dev/null"]).env("SHELL", "/bin/bash").current_dir(&cluster.directory);
     cluster.processes.start(1, script.stdin(Stdio::piped()).stdout(File::create(log).unwrap()));
-    cluster.wait_for_log(1, "the console failed");
+    cluster.wait_for_log(1, "no more input");
     cluster.start(2);
     cluster.node(2).write(0..1);
     cluster.processes.wait(1);
@@ -393,8 +419,11 @@ fn without_a_leader_a_write_does_not_happen_and_a_read_fails() {
     cluster.start(1);
     let answer = cluster.node(1).ask("put a 1");
     assert!(answer.starts_with("error: the write did not happen: "), "{answer}");
-    assert_eq!(cluster.node(1).ask("get a"), "error: the read was not confirmed before its deadline");
-    assert_eq!(cluster.node(1).ask("leader"), "error: no leader is known");
+    let answer = cluster.node(1).ask("get a");
+    assert!(
+        answer.starts_with("error: the read was not confirmed") && answer.contains("majority"),
+        "{answer}"
+    );
     cluster.start(2);
     cluster.node(1).write(0..1);
     assert_eq!(cluster.node(1).insist("get a"), NOT_FOUND);
