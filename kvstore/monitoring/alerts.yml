@@ -139,7 +139,9 @@ groups:
           summary: "{{ $labels.instance }} cannot write its log because the disk is full"
           action: "Free space on the data directory's disk; the node then resumes by itself. The cluster keeps working while a majority of its nodes has space."
       - alert: KvstoreNoRoom
-        expr: kvstore_short_of_room{job=~"kvstore.*"} > 0
+        expr: >
+          kvstore_short_of_room{job=~"kvstore.*"} > 0
+          or on (job, instance) paxos_alarm{job=~"kvstore.*", kind="no_space"} > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -277,7 +279,7 @@ groups:
       - alert: KvstoreCertificateRefused
         expr: >
           kvstore_tls_certificate_refused{job=~"kvstore.*"} == 1
-          or on (job, instance) paxos_alarm{job=~"kvstore.*", kind=~"renewal_refused|certificate_rejected|handshake_fails"} > 0
+          or on (job, instance) paxos_alarm{job=~"kvstore.*", kind="renewal_refused"} > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -343,7 +345,7 @@ groups:
           action: "Check the clocks of all nodes. If they are right, `kvstore status` says what follows."
       # Every kind of alarm that has no rule above, by its severity.
       - alert: KvstoreAlarm
-        expr: paxos_alarm{job=~"kvstore.*", severity="critical", kind!~"halted|paused|poison_command|quarantined|state_differs|state_disputed|certificate_rejected|handshake_fails|disk_stalled"} > 0
+        expr: paxos_alarm{job=~"kvstore.*", severity="critical", kind!~"no_space|halted|paused|poison_command|quarantined|state_differs|state_disputed|disk_stalled"} > 0
         for: 15s
         labels: { severity: critical }
         annotations:

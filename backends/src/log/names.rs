@@ -13,9 +13,9 @@ pub(crate) fn is_data(name: &str) -> bool {
 pub(crate) fn wrong_backend(directory: &Path, found: &str, expected: &str) -> StorageError {
     StorageError::WrongFormat {
         directory: directory.display().to_string(),
-        found: format!("of backend {found}"),
+        found: format!("'{found}'"),
         expected: format!(
-            "that of backend {expected}; to change the backend, see paxos/book/operations/backends.md#change-the-backend"
+            "'{expected}' here, because another backend is selected; to change the backend, see paxos/book/operations/backends.md#change-the-backend"
         ),
     }
 }

@@ -57,7 +57,7 @@ fn a_directory_of_another_backend_is_refused_and_unchanged() {
         let before = names_in(directory.path());
         for other in backends.into_iter().filter(|other| *other != creator) {
             let error = open(other, directory.path(), OWNER).err().unwrap().to_string();
-            assert!(error.contains(&format!("of backend {creator}")), "{error}");
+            assert!(error.contains(&format!("has storage format '{creator}'")), "{error}");
             assert!(error.contains("backends.md#change-the-backend"), "{error}");
             assert_eq!(names_in(directory.path()), before);
         }

@@ -119,7 +119,7 @@ groups:
       - alert: ServiceCertificateRefused
         expr: >
           paxos_server_tls_certificate_refused{job="SERVICE"} == 1
-          or on (job, instance) paxos_alarm{job="SERVICE", kind=~"renewal_refused|certificate_rejected|handshake_fails"} > 0
+          or on (job, instance) paxos_alarm{job="SERVICE", kind="renewal_refused"} > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -145,7 +145,7 @@ groups:
           action: "Check the clocks of all nodes. If they are right, `status` says what follows."
       # Every kind of alarm that has no rule above, by its severity.
       - alert: ServiceAlarm
-        expr: paxos_alarm{job="SERVICE", severity="critical", kind!~"halted|paused|poison_command|quarantined|state_differs|state_disputed|certificate_rejected|handshake_fails|disk_stalled|state_damaged"} > 0
+        expr: paxos_alarm{job="SERVICE", severity="critical", kind!~"halted|paused|poison_command|quarantined|state_differs|state_disputed|disk_stalled|state_damaged"} > 0
         for: 15s
         labels: { severity: critical }
         annotations:

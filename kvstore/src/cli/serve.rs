@@ -49,7 +49,7 @@ const EXAMPLES: &str = r"  # A single node
 
   # One of three on this machine. Give the other two their own
   # --id, --data-dir, --resp and --http.
-  kvstore serve --id 1 --data-dir data/1 \
+  kvstore serve --id 1 --data-dir kvstore-data/1 \
     --resp 127.0.0.1:7001 --http 127.0.0.1:7201 \
     --cluster 1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103";
 

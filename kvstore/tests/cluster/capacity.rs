@@ -57,6 +57,10 @@ fn below_the_free_disk_limit_clients_can_only_read_and_delete() {
     assert_eq!(eventually_refused(&mut connection, "more"), "MISCONF");
     let error = set(&mut connection, "more", 10).expect_err("the disk counts as full").to_string();
     assert!(error.contains("the disk of node 1 is full") && error.contains("Free up space"), "{error}");
+    eventually("the alarm", || match cluster.status(1).map_err(|error| error.to_string())? {
+        status if status["alarm_details"][0]["kind"] == "no_space" => Ok(()),
+        status => Err(status.to_string()),
+    });
     let found: String = cmd("GET").arg("key").query(&mut connection).expect("reads still work");
     assert_eq!(found, "x".repeat(10));
     let deleted: usize = cmd("DEL").arg("key").query(&mut connection).expect("deletes still work");

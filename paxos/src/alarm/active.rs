@@ -4,11 +4,12 @@ use std::{boxed::Box, collections::BTreeMap, fmt, string::String, sync::Mutex, v
 
 use super::kind::{AlarmKind, Severity};
 use crate::{
-    support::unwind::lock,
+    support::{text, unwind::lock},
     types::{GroupId, NodeId},
 };
 
-const LOG_TARGET: &str = "paxos::alarm";
+/// The plural keeps a search for `alarm:` from matching every line.
+const LOG_TARGET: &str = "paxos::alarms";
 
 /// A problem that needs an operator's attention. It displays as a sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub struct Alarm {
     pub group: Option<GroupId>,
     /// The other node that it is about, if any.
     pub peer: Option<NodeId>,
-    /// What is wrong, and what to do. In a group, it continues the words "group N".
+    /// What is wrong, and what to do, in one line. In a group, it continues the words "group N".
     pub text: String,
 }
 
@@ -106,8 +107,10 @@ impl Alarms {
     }
 
     pub(crate) fn replace(&self, kind: AlarmKind, texts: impl IntoIterator<Item = (Option<NodeId>, String)>) {
-        let now: Vec<_> =
-            texts.into_iter().map(|(peer, text)| Alarm { kind, group: self.group, peer, text }).collect();
+        let now: Vec<_> = texts
+            .into_iter()
+            .map(|(peer, text)| Alarm { kind, group: self.group, peer, text: text::one_line(text) })
+            .collect();
         let mut kinds = lock(&self.kinds);
         if now.is_empty() && !kinds.contains_key(&kind) {
             return;
@@ -134,11 +137,17 @@ impl Alarms {
 
     fn log(&self, alarm: &Alarm) {
         let node = self.node;
+        let group = alarm.group.map(|group| group.0);
+        let peer = alarm.peer.map(|peer| peer.0);
         let kind = alarm.kind.name();
         match alarm.kind.severity() {
-            Severity::Notice => tracing::info!(target: LOG_TARGET, %node, kind, "{alarm}"),
-            Severity::Warning => tracing::warn!(target: LOG_TARGET, %node, kind, "alarm: {alarm}"),
-            Severity::Critical => tracing::error!(target: LOG_TARGET, %node, kind, "alarm: {alarm}"),
+            Severity::Notice => tracing::info!(target: LOG_TARGET, %node, group, peer, kind, "{alarm}"),
+            Severity::Warning => {
+                tracing::warn!(target: LOG_TARGET, %node, group, peer, kind, "alarm: {alarm}");
+            }
+            Severity::Critical => {
+                tracing::error!(target: LOG_TARGET, %node, group, peer, kind, "alarm: {alarm}");
+            }
         }
     }
 }
@@ -167,11 +176,11 @@ mod tests {
         let (alarms, faults) = alarms();
         alarms.set(AlarmKind::TimerFails, Some("has one problem".into()));
         alarms.set(AlarmKind::TimerFails, Some("has another".into()));
-        alarms.set(AlarmKind::Halted, Some("has halted".into()));
+        alarms.set(AlarmKind::LogDamaged, Some("has\ndamage\x1b".into()));
         let sentences: Vec<_> = alarms.list().iter().map(ToString::to_string).collect();
-        assert_eq!(sentences, ["group 7 has halted", "group 7 has another"]);
+        assert_eq!(sentences, [r"group 7 has\ndamage\u{1b}", "group 7 has another"]);
         alarms.set(AlarmKind::TimerFails, None);
-        assert_eq!(alarms.counts(), [(AlarmKind::Halted, 1, 1), (AlarmKind::TimerFails, 0, 1)]);
+        assert_eq!(alarms.counts(), [(AlarmKind::LogDamaged, 1, 1), (AlarmKind::TimerFails, 0, 1)]);
         alarms.set(AlarmKind::TimerFails, Some("has it again".into()));
         assert_eq!(faults.get(), 2);
     }

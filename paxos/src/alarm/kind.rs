@@ -76,6 +76,8 @@ kinds! {
     Standby = "standby", Notice;
     /// A peer's state has replaced this one within the last hour.
     Repaired = "repaired", Warning;
+    /// The state was too damaged to be opened, within the last hour, and has been set aside.
+    StateSetAside = "state_set_aside", Warning;
     /// The state is wrong or damaged, but serves because no other voter has a better one.
     StateDamaged = "state_damaged", Critical;
     /// The state differs from a peer's, and no majority confirms it.
@@ -100,7 +102,7 @@ kinds! {
     TimerFails = "timer_fails", Critical;
     /// A service's table of idempotency keys is full, or nearly so.
     IdempotencyKeys = "idempotency_keys", Warning;
-    /// Most voters of a shard are down.
+    /// Most voters of a shard are down. Only a sharded cluster raises it.
     NoMajority = "no_majority", Critical;
     /// A second process runs on a copy of a node's disk.
     DuplicateNode = "duplicate_node", Warning;
@@ -136,6 +138,8 @@ kinds! {
     DirectoryLost = "directory_lost", Critical;
     /// The log, a snapshot or the list of skipped commands could not be read at a restart.
     FilesUnreadable = "files_unreadable", Critical;
+    /// A disk or the memory is so full that commands that add data are refused, or soon will be.
+    NoSpace = "no_space", Critical;
     /// The node takes no traffic, whatever the condition of its replicas.
     NotReady = "not_ready", Notice;
     /// The node refuses clients, because it has as many as it may.

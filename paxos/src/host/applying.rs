@@ -20,20 +20,24 @@ use super::{
 use crate::types::Time;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+/// If all replicas wait, each hands over at most this often.
+const MAX_RETIRE_DELAY: Duration = Duration::from_secs(30);
 
 pub(super) struct Applying {
     offload: Offload,
     /// When a paused machine tries a command again that has failed repeatedly.
     retry_at: Option<Time>,
-    /// When a paused leader tries again to hand over.
+    /// When a leader that is paused or waits tries again to hand over.
     retire_at: Option<Time>,
+    /// The last interval between those attempts, until the machine no longer waits.
+    retire_delay: Duration,
     /// When the health of a machine that is unavailable is checked again, even in a quiesced group.
     check_at: Option<Time>,
 }
 
 impl Applying {
     pub(super) const fn new(offload: Offload) -> Self {
-        Self { offload, retry_at: None, retire_at: None, check_at: None }
+        Self { offload, retry_at: None, retire_at: None, retire_delay: Duration::ZERO, check_at: None }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -149,7 +153,7 @@ impl Applying {
         cx.machine.steps.is_paused = true;
         self.retry_at = limit.map(|limit| cx.now.plus(limit));
         cx.group.health.enter(Condition::Paused, why);
-        self.retire_if_paused(cx);
+        self.retire_if_stuck(cx);
         let guard = cx.group.guard.clone();
         cx.io.spawn(Job::new(JobKind::SaveProgress, move |_| guard.save_progress()));
     }
@@ -160,7 +164,7 @@ impl Applying {
         if self.check_at.is_none() && !cx.machine.steps.is_paused {
             self.check_at = Some(cx.now.plus(HEALTH_INTERVAL));
             cx.group.guard.begin_wait(cx.machine.applied().next(), error);
-            cx.hand_over();
+            self.retire_if_stuck(cx);
         }
     }
 
@@ -171,8 +175,11 @@ impl Applying {
             cx.group.guard.end_pause();
             self.resume(cx);
         }
+        if !self.retire_delay.is_zero() && !cx.group.guard.is_waiting() {
+            self.retire_delay = Duration::ZERO;
+        }
         if self.retire_at.take_if(|at| *at <= cx.now).is_some() {
-            self.retire_if_paused(cx);
+            self.retire_if_stuck(cx);
         }
     }
 
@@ -183,13 +190,23 @@ impl Applying {
         cx.group.health.leave(Cause::Paused);
     }
 
-    /// A paused leader still replicates, but its service cannot perform a leader's duties.
-    pub(super) fn retire_if_paused<I: Io>(&mut self, cx: &mut Context<'_, I>) {
-        if cx.machine.steps.is_paused && cx.group.leads() {
-            cx.hand_over();
+    /// A leader that is paused or waits still replicates, but its service cannot perform a leader's duties.
+    pub(super) fn retire_if_stuck<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        let election_timeout = cx.group.settings.replica.election_timeout;
+        let delay = if !cx.group.leads() {
+            return;
+        } else if cx.machine.steps.is_paused {
             // There may be no successor yet, as right after an election. A paused peer never is one.
-            self.retire_at = Some(cx.now.plus(cx.group.settings.replica.election_timeout));
-        }
+            election_timeout
+        } else if cx.group.guard.is_waiting() && (self.retire_at.is_none() || self.retire_delay.is_zero()) {
+            // The successor may be waiting too, and hand back.
+            self.retire_delay = (2 * self.retire_delay).min(MAX_RETIRE_DELAY).max(election_timeout);
+            self.retire_delay
+        } else {
+            return;
+        };
+        cx.hand_over();
+        self.retire_at = Some(cx.now.plus(delay));
     }
 }
 

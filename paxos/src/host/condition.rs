@@ -78,7 +78,7 @@ impl Condition {
     pub const fn advice(self) -> Option<&'static str> {
         match self {
             Self::Serving | Self::Standby { .. } | Self::Withheld => None,
-            Self::Waiting => Some("check the disk of"),
+            Self::Waiting => Some("check the disk and the file locks of"),
             Self::Paused => Some("skip the command that has paused"),
             Self::Halted { .. } => Some("fix what has halted"),
             Self::Quarantined => Some("end the quarantine of"),
@@ -96,7 +96,7 @@ mod tests {
     fn admission_leadership_the_probes_the_watchdog_and_the_advice_follow_from_the_condition() {
         let table = [
             (Serving, "stale bounded latest leads ready running", None),
-            (Waiting, "stale bounded running", Some("check the disk of")),
+            (Waiting, "stale bounded running", Some("check the disk and the file locks of")),
             (Paused, "stale running", Some("skip the command that has paused")),
             (Standby { awaits_upgrade: true }, "ready running", None),
             (Standby { awaits_upgrade: false }, "running", None),

@@ -304,7 +304,7 @@ impl<C> Host<C> {
             Event::PauseTrimming(is_paused) => cx.step(Input::PauseTrimming(is_paused)),
             Event::AvoidLeading(is_on) => cx.replica.avoid_leading(is_on),
             Event::NotifyPromptly(nodes) => cx.step(Input::HurryTo(nodes)),
-            Event::MachineWaits => cx.hand_over(),
+            Event::MachineWaits => parts.applying.retire_if_stuck(cx),
             Event::CompareDigests => parts.audit.request_urgently(now),
             Event::Inquire(inquiry) => parts.audit.inquire(cx, *inquiry),
             Event::Adopt(donor) => parts.repair.adopt(cx, donor),
@@ -698,7 +698,7 @@ impl Parts {
         if let Some(ballot) = leader {
             cx.group.metrics.leader_changes.increment();
             log!(info, cx, leader = %ballot.node, %ballot, "leader changed");
-            self.applying.retire_if_paused(cx);
+            self.applying.retire_if_stuck(cx);
         } else {
             log!(info, cx, "no leader");
         }

@@ -14,7 +14,7 @@ use super::{condition::Condition, end::End};
 use crate::{
     alarm::{AlarmKind, Alarms},
     metrics::GroupMetrics,
-    support::unwind::lock,
+    support::{text, unwind::lock},
     types::{GroupId, NodeId},
 };
 
@@ -121,7 +121,7 @@ impl Health {
         if let Some((kind, why)) = alarm {
             self.alarms.set(kind, Some(format!("has halted: {why}")));
         }
-        self.update(Cause::Ended, Some((condition, end.reason())));
+        self.update(Cause::Ended, Some((condition, text::one_line(end.reason()))));
     }
 
     /// The gauges change first, so that whoever sees a condition also sees them.

@@ -35,7 +35,7 @@ use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{
         self, Condition, DigestComparison, GroupStatus, InSync, Inspection, Obstacle, Query, Read, Request,
-        poison::Poison,
+        poison::{Poison, PoisonState},
     },
     metrics::GroupMetrics,
     recovery::fence::Fence,
@@ -468,8 +468,8 @@ impl Group {
         self.0.membership.subscribe()
     }
 
-    /// Returns the group's current status, or the last known status if the group is overloaded or has
-    /// stopped.
+    /// Returns the group's current status, or the last known status if the group is overloaded, has
+    /// stopped, or is [blocked](PoisonState::Stalled) by a command.
     ///
     /// It includes the machine's [digest](StateMachine::digest), for which commands may have to wait.
     pub async fn status(&self) -> GroupStatus {
@@ -482,9 +482,15 @@ impl Group {
     }
 
     async fn ask_status(&self, event: fn(Responder<GroupStatus>) -> Event) -> GroupStatus {
-        match self.ask_group(event) {
-            Ok(status) => status.await.unwrap_or_else(|_| self.0.last_status()),
-            Err(_) => self.0.last_status(),
+        let Ok(status) = self.ask_group(event) else { return self.0.last_status() };
+        // A command that was not declared slow may block the group's worker permanently.
+        let mut poison = self.poison();
+        let is_stalled =
+            |poison: &Option<Poison>| poison.as_ref().is_some_and(|it| it.state == PoisonState::Stalled);
+        tokio::select! {
+            biased;
+            status = status => status.unwrap_or_else(|_| self.0.last_status()),
+            _ = poison.wait_for(is_stalled) => self.0.last_status(),
         }
     }
 

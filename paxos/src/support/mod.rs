@@ -6,4 +6,6 @@ pub(crate) mod hash;
 pub(crate) mod opaque;
 pub(crate) mod splitmix;
 #[cfg(feature = "runtime")]
+pub(crate) mod text;
+#[cfg(feature = "runtime")]
 pub(crate) mod unwind;

@@ -1,10 +1,10 @@
 //! A node waits for what plain SQLite would wait for.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use paxos::{
     ClusterId, GroupId, Member, Membership, Node, NodeId, StateMachine,
-    node::PoisonState,
+    node::{Condition, PoisonState},
     service::{Machine, Origin, Replica},
     storage::Owner,
 };
@@ -68,6 +68,45 @@ async fn a_node_waits_for_the_write_lock_of_another_program() {
         other
     };
     waits_and_applies_once(&path, "locked", lock, drop).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_replica_that_is_elected_while_it_waits_hands_over() {
+    let directory = tempfile::tempdir().unwrap();
+    let network = Network::new();
+    let members = Membership::new([1, 2, 3].map(|id| Member::voter(NodeId(id), id.to_string())));
+    let mut nodes = Vec::new();
+    for id in [1, 2, 3].map(NodeId) {
+        let log = Wal::open(directory.path().join(id.to_string()), Owner { cluster: ClusterId(1), node: id })
+            .unwrap();
+        let node = Node::builder(log, network.transport(id)).spawn().await.unwrap();
+        let path = directory.path().join(format!("{id}.db"));
+        let (machine, database) = sql::open::<Shell>(&path, sql::Options::default()).unwrap();
+        let origin = Origin::Members(members.clone());
+        let replica = Replica::start(&node, GroupId(1), origin, Machine::from(machine)).await.unwrap();
+        nodes.push((node, replica, database, path));
+    }
+    let [(_, healthy, database, _), (_, locked, _, path), _] = &nodes[..] else { unreachable!() };
+    database.migrate(healthy.group()).await.unwrap();
+    let mut other = SqliteConnection::connect(path.to_str().unwrap()).await.unwrap();
+    sqlx::raw_sql("PRAGMA busy_timeout = 60000; BEGIN IMMEDIATE").execute(&mut other).await.unwrap();
+    healthy.handle().call(&vec![run("INSERT INTO t VALUES (1, 0)")]).await.unwrap().unwrap();
+    let group = locked.group();
+    let handovers = async {
+        while group.condition() != Condition::Waiting {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        for _ in 0..2 {
+            while healthy.group().transfer_leadership(group.node()).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            let mut leader = healthy.group().leader();
+            leader.wait_for(|it| it.is_some_and(|ballot| ballot.node != group.node())).await.unwrap();
+        }
+    };
+    tokio::time::timeout(paxos_testkit::TIMEOUT, handovers).await.expect("it hands over each time");
+    drop(other);
 }
 
 #[tokio::test]

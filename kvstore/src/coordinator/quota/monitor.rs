@@ -7,7 +7,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use kvstore_engine::Totals;
-use paxos::NodeId;
+use paxos::{NodeId, alarm::AlarmKind};
 use paxos_backends::Backend;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -59,7 +59,6 @@ async fn measure(
     let usage = &quota.usage;
     let mut data = DataSize::default();
     let mut relief = Relief::default();
-    let mut was_rejecting = false;
     loop {
         quota.memory.refresh(cluster);
         data.update(cluster).await;
@@ -78,16 +77,25 @@ async fn measure(
         }
         quota.set_error(disk_error(quota, cluster));
         let error = quota.error();
-        match &error {
-            Some(error) if !was_rejecting => {
-                tracing::error!(%error, "rejecting commands that add data");
-            }
-            None if was_rejecting => tracing::info!("space is available again: accepting all commands"),
-            _ => {}
+        if let Some(node) = cluster.peers.node() {
+            node.alarms().set(AlarmKind::NoSpace, shortage(quota, error.as_ref()));
         }
-        was_rejecting = error.is_some();
-        tokio::time::sleep(if was_rejecting { INTERVAL_WHILE_FULL } else { INTERVAL }).await;
+        tokio::time::sleep(if error.is_some() { INTERVAL_WHILE_FULL } else { INTERVAL }).await;
     }
+}
+
+/// The text of the alarm. `error` is that of commands that add data.
+fn shortage(quota: &Quota, error: Option<&RequestError>) -> Option<String> {
+    let usage = &quota.usage;
+    let own_disk = || {
+        let free = Size(usage.disk_free.get());
+        let reserve = Size(usage.disk_reserve.get());
+        format!(
+            "its disk is full: {free} free, {reserve} needed. Free up space, or writes stop if more nodes fill up"
+        )
+    };
+    let rejection = error.map(|error| format!("it is rejecting commands that add data: {error}"));
+    rejection.or_else(|| (usage.disk_full.get() > 0).then(own_disk))
 }
 
 /// The size of all local replicas.

@@ -21,6 +21,8 @@ use crate::{
 pub(crate) const FORMAT: u32 = 2;
 /// The same fields, on a node that may lack some groups. It only ever joins any group but the first.
 const SHARDED_FORMAT: u32 = 3;
+/// A larger file is not a manifest.
+const MAX_BYTES: u64 = 1 << 20;
 
 /// An empty file that exists from before the first manifest until the node has its log and any restored data. Without
 /// it, a missing log is a lost one. Losing files can therefore never make a node bootstrap or restore again.
@@ -93,6 +95,18 @@ impl Manifest {
         GroupCountError::check(manifest.groups)
             .map_err(|error| StartError::Damaged(directory.into(), error, program.name))?;
         Ok(Some(manifest))
+    }
+
+    /// The name of the program whose manifest is in `directory`, if any.
+    pub(crate) fn program_of(directory: &Path) -> Option<String> {
+        let is_manifest = |path: &PathBuf| {
+            path.extension().is_some_and(|extension| extension == "json")
+                && path.metadata().is_ok_and(|file| file.is_file() && file.len() < MAX_BYTES)
+                && state_file::read(path)
+                    .is_ok_and(|text| text.is_some_and(|it| serde_json::from_str::<Self>(&it).is_ok()))
+        };
+        let path = directory.read_dir().ok()?.flatten().map(|entry| entry.path()).find(is_manifest)?;
+        Some(path.file_stem()?.to_string_lossy().into_owned())
     }
 
     /// Replaces the manifest atomically and durably.

@@ -214,12 +214,12 @@ fn query_failed(shared: &Shared, failure: Failure) -> ReadError {
     match failure {
         // Clients can cause these errors at will, so they must not fill the log.
         Failure::Error(fault) => {
-            log!(debug, shared, why = %fault.why, "a query failed");
+            log!(debug, shared, why = fault.why.as_str(), "a query failed");
             let code = (fault.kind != FaultKind::Ordinary).then_some(Code::Internal);
             ReadError::Failed(cause::write(code, fault.why))
         }
         Failure::Panic(why) => {
-            log!(error, shared, %why, "a query failed");
+            log!(error, shared, why = why.as_str(), "a query failed");
             ReadError::Failed(cause::write(Some(Code::Internal), why))
         }
     }

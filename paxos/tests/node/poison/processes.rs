@@ -75,6 +75,10 @@ async fn answer(group: &Group, request: &str) -> String {
             format!("{:?}", TypedGroup::<Words>::new(group.clone()).query(Read::Linearizable, &()).await)
         }
         ("poison", poison) => format!("{:?}", poison.map(|it| (it.state, it.suspects.len(), it.description))),
+        ("alarms", _) => {
+            group.status_without_digest().await;
+            format!("{:?}", group.alarms().list().iter().map(|alarm| alarm.kind).collect::<Vec<_>>())
+        }
         ("skip" | "force", Some(poison)) => {
             format!("{:?}", group.skip(&poison.suspects[0], request == "force").await)
         }
@@ -196,4 +200,15 @@ fn an_abort() {
 fn an_endless_loop() {
     let log = Cluster::start("an_endless_loop").recover_from("loop");
     assert!(log.contains("is stalled: the state machine has been applying command 1."), "{log}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_status_is_available_while_a_command_never_returns() {
+    let cluster = Cluster::start("the_status_is_available_while_a_command_never_returns");
+    let _ = cluster.ask(1, "loop");
+    paxos_testkit::eventually("the alarm", || match cluster.ask(1, "alarms") {
+        Ok(kinds) if kinds.contains("ApplyStalled") => Ok(()),
+        other => Err(other),
+    });
 }

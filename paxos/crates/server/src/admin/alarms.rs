@@ -1,6 +1,11 @@
 //! The alarms whose causes the server observes. The library raises the others.
 
-use paxos::{Group, Member, Node, NodeId, alarm::AlarmKind};
+use std::collections::BTreeSet;
+
+use paxos::{
+    Group, Member, Node, NodeId,
+    alarm::{AlarmKind, Severity},
+};
 
 use super::{context::Context, placement_report, report::AlarmReport, witnesses};
 use crate::{net::CERTIFICATE_ALARMS, node_context::NodeContext};
@@ -25,9 +30,19 @@ pub(super) fn update(node: &NodeContext, local: &Context<'_>, obstacle: Option<S
 
 /// The first one is the headline.
 pub(super) fn list(local: &Context<'_>) -> Vec<AlarmReport> {
-    let of_groups = local.groups.iter().flat_map(|group| group.alarms().list());
-    let of_node = local.consensus.upgrade().into_iter().flat_map(|node| node.alarms().list());
-    of_groups.chain(of_node).map(AlarmReport::from).collect()
+    let mut alarms: Vec<_> = local.groups.iter().flat_map(|group| group.alarms().list()).collect();
+    if let Some(node) = local.consensus.upgrade() {
+        // The node's health does not depend on a replica that is moving in or out, for which notices are routine.
+        let shown: BTreeSet<_> = local.groups.iter().map(Group::id).collect();
+        let others = node.groups().into_iter().filter(|group| !shown.contains(&group.id()));
+        alarms.extend(
+            others
+                .flat_map(|group| group.alarms().list())
+                .filter(|it| it.kind.severity() != Severity::Notice),
+        );
+        alarms.extend(node.alarms().list());
+    }
+    alarms.into_iter().map(AlarmReport::from).collect()
 }
 
 fn duplicates(node: &Node) -> impl Iterator<Item = (NodeId, String)> {
@@ -42,7 +57,7 @@ fn duplicates(node: &Node) -> impl Iterator<Item = (NodeId, String)> {
 }
 
 fn absent_members(local: &Context<'_>) -> impl Iterator<Item = (NodeId, String)> {
-    local.groups.first().map(absent_initial_members).unwrap_or_default().into_iter().map(|node| {
+    local.groups.first().map(absent_initial_members).unwrap_or_default().into_iter().filter(|node| *node != local.id).map(|node| {
         let text = format!(
             "node {node} has not taken part since this cluster was bootstrapped. If it is new, start it. If the \
              cluster had data and the other nodes have lost their disks, that data exists only on node {node} and \

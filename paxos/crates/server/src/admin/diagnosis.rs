@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, ops::Deref};
 
-use paxos::{alarm::AlarmKind, node::Condition};
+use paxos::{
+    alarm::{AlarmKind, Severity},
+    node::Condition,
+};
 use serde::Deserialize as _;
 
 use super::{
@@ -40,6 +43,10 @@ impl<'a> Diagnosis<'a> {
 
     pub(crate) fn alarms_of(&self, kind: AlarmKind) -> impl Iterator<Item = &AlarmReport> {
         self.typed_alarms.iter().filter(move |alarm| alarm.kind == kind.name())
+    }
+
+    pub(crate) fn first_of(&self, severity: Severity) -> Option<&AlarmReport> {
+        self.typed_alarms.iter().find(|alarm| alarm.kind().is_some_and(|kind| kind.severity() == severity))
     }
 
     pub(crate) fn condition(&self, group: &GroupReport) -> Condition {

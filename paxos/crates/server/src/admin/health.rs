@@ -2,7 +2,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use paxos::{alarm::AlarmKind, node::Condition};
+use paxos::{
+    alarm::{AlarmKind, Severity},
+    node::Condition,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -70,7 +73,13 @@ impl Verdict {
                 .iter()
                 .find_map(|it| Some((it.node_id, sentences::write(program, it.alarms_of(kind).next()?))))
         };
-        let any = reports.iter().find_map(|it| Some((it.node_id, it.alarms.first()?)));
+        let most_severe = [Severity::Critical, Severity::Warning].into_iter().find_map(|severity| {
+            reports
+                .iter()
+                .find_map(|it| Some((it.node_id, sentences::write(program, it.first_of(severity)?))))
+        });
+        let any = most_severe
+            .or_else(|| reports.iter().find_map(|it| Some((it.node_id, it.alarms.first()?.clone()))));
         let poison = first(AlarmKind::PoisonCommand);
         let tls_fault = first(AlarmKind::CertificateRejected).or_else(|| first(AlarmKind::HandshakeFails));
         let lost = first(AlarmKind::NoMajority).map(|(_, sentence)| (Health::Down, sentence));
@@ -400,6 +409,18 @@ mod tests {
     }
 
     #[test]
+    fn the_headline_has_the_most_severe_alarm() {
+        let mut all = three(Some(1));
+        for (node, kind) in
+            [AlarmKind::Standby, AlarmKind::Repaired, AlarmKind::HandshakeFails].into_iter().enumerate()
+        {
+            let alarm = raise(&mut all[node], kind);
+            let text = check(&all, Health::Warning, "");
+            assert!(text.ends_with(&format!("but node {}: {alarm}", node + 1)), "{text}");
+        }
+    }
+
+    #[test]
     fn the_kinds_and_conditions_of_a_later_release_are_tolerated() {
         let mut all = three(Some(1));
         let alarm = AlarmReport { kind: "later".into(), group: None, peer: None, text: "new".into() };
@@ -482,7 +503,7 @@ mod tests {
     #[test]
     fn the_advice_for_a_node_that_answers_follows_from_its_condition() {
         for (condition, kind, advice) in [
-            (Condition::Waiting, AlarmKind::Waiting, "check the disk of node 2"),
+            (Condition::Waiting, AlarmKind::Waiting, "check the disk and the file locks of node 2"),
             (Condition::Paused, AlarmKind::Paused, "skip the command that has paused node 2"),
             (Condition::Halted { awaits_operator: false }, AlarmKind::Halted, "fix what has halted node 2"),
             (Condition::Quarantined, AlarmKind::Quarantined, "end the quarantine of node 2"),

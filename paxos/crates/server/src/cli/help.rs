@@ -40,7 +40,7 @@ pub(super) fn serve_examples(program: &Command) -> String {
 
   # One of three on this machine. Give the other two their own
   # --id, --data-dir, --listen and --http.
-  {name} serve --id 1 --data-dir data/1 \
+  {name} serve --id 1 --data-dir {name}-data/1 \
     --listen 127.0.0.1:7001 --http 127.0.0.1:7201 \
     --cluster 1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103"
     )

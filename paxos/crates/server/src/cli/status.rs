@@ -121,7 +121,7 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     match (is_short, notes.is_empty()) {
         (true, true) => nodes.to_string(),
         (true, false) => format!("{nodes}\n{notes}"),
-        (false, _) => format!("{nodes}\n{}{notes}", replicas(answers, wide)),
+        (false, _) => format!("{nodes}\n{}{notes}", replicas(&diagnoses, wide)),
     }
 }
 
@@ -204,16 +204,20 @@ fn problems(report: &Report) -> impl Iterator<Item = String> {
         .chain(report.alarms.iter().map(move |alarm| format!("alarm: node {node}: {alarm}")))
 }
 
-fn replicas(answers: &[Answer], wide: bool) -> Table {
+fn replicas(reports: &[Diagnosis<'_>], wide: bool) -> Table {
     let titles = [
         "NODE", "GROUP", "ROLE", "LEADER", "BALLOT", "CHOSEN", "APPLIED", "LAG", "SNAPSHOT", "IN SYNC",
         "LOG", "HASH", "DIGEST",
     ];
     let columns = if wide { titles.len() } else { titles.len() - 3 };
     let mut table = Table::new(&titles[..columns]);
-    for report in reports(answers) {
+    for report in reports {
         for group in &report.groups {
-            table.row(replica_row(&report.node_id.to_string(), group).into_iter().take(columns));
+            table.row(
+                replica_row(&report.node_id.to_string(), group, report.condition(group))
+                    .into_iter()
+                    .take(columns),
+            );
         }
     }
     table
@@ -232,8 +236,10 @@ fn scope(answers: &[Answer]) -> Option<String> {
     ))
 }
 
-fn replica_row(node: &str, group: &GroupReport) -> [String; 13] {
+fn replica_row(node: &str, group: &GroupReport, condition: Condition) -> [String; 13] {
     let role = match group.standing.as_str() {
+        _ if condition == Condition::Quarantined => "quarantined",
+        _ if condition == Condition::Paused => "paused",
         _ if group.halted => "halted",
         "voter" if group.is_leader => "leader",
         "voter" => "follower",

@@ -150,6 +150,8 @@ fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
             return Ok(false);
         }
         format!("put that file back, or move {} and any other old files away", found.display())
+    } else if let Some(owner) = Manifest::program_of(root) {
+        format!("it has {owner}.json, so it belongs to the program {owner}: start that instead")
     } else if !found.starts_with(root.join(layout.log)) {
         format!("move {} away, and pass it to --import if it is the service's database", found.display())
     } else if setup.is_witness {

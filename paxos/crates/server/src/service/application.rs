@@ -13,6 +13,7 @@ use super::{
     host::Host,
     replay::ReplayMachines,
     running::{Replicas, RunningService},
+    set_aside,
     state::{Open, Opened, Serving, State},
 };
 use crate::{
@@ -38,8 +39,12 @@ pub(crate) struct Service<R> {
     is_restored: bool,
 }
 
-impl<R> Service<R> {
-    pub(crate) fn new(program: Program, state: State<R>) -> Self {
+impl<R: 'static> Service<R> {
+    pub(crate) fn new(program: Program, mut state: State<R>) -> Self {
+        match &mut state {
+            State::Single { open, .. } => *open = set_aside::report(Arc::clone(open)),
+            State::Sharded { open, .. } => *open = set_aside::report(Arc::clone(open)),
+        }
         Self { program, state, data: DataDir::new(program, Path::new("")), opened: None, is_restored: false }
     }
 }

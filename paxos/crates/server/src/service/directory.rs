@@ -61,6 +61,11 @@ impl DataDir {
             .map(|suffix| self.root.join(format!("{}.db{suffix}", self.program)))
     }
 
+    /// Where the backends keep a SQLite database or a key-value state that is damaged.
+    pub(crate) fn damaged(&self) -> [PathBuf; 2] {
+        [self.root.join(format!("{}.db-damaged", self.program)), self.state().join("damaged")]
+    }
+
     /// All files and directories that may hold state.
     pub(crate) fn entries(&self) -> impl Iterator<Item = PathBuf> + use<> {
         [self.state(), self.shards()].into_iter().chain(self.database())

@@ -8,6 +8,7 @@ mod host;
 mod replay;
 mod rescue;
 mod running;
+mod set_aside;
 pub(crate) mod state;
 
 pub(crate) use self::{application::Service, backups::Backups};

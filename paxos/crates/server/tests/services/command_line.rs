@@ -128,7 +128,11 @@ fn a_node_is_protected_from_a_second_process_and_from_another_program() {
     );
     locks.expect(&same_directory, 1, "in use by another process");
     orders.expect(&locks.remote("member demote 1"), 1, "does not know this request");
-    orders.expect(&format!("{same_directory} --cluster 1={}", locks.peer(2)), 2, "no orders.json");
+    orders.expect(
+        &format!("{same_directory} --cluster 1={}", locks.peer(2)),
+        2,
+        "no orders.json; it has locks.json",
+    );
 }
 
 #[test]

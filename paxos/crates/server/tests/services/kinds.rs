@@ -247,4 +247,5 @@ fn an_imported_state_changes_its_engine_node_by_node_and_survives_a_damaged_file
     cluster.start(1, "");
     eventually("43 200", || cluster.get(1, "/"));
     assert_eq!(fs::read(cluster.path("1/state/damaged/state.redb")).unwrap(), [7; 9_000]);
+    eventually("had a damaged state at this node's start", || cluster.run(&cluster.remote("status")).1);
 }

@@ -93,6 +93,7 @@ fn damage_is_repaired_and_an_operator_chooses_among_three_different_databases() 
     cluster.start(3, "");
     eventually("9 200", || cluster.get(3, "/stock/nails"));
     assert!(fs::read(cluster.path("3/orders.db-damaged")).unwrap().starts_with(b"SQLitf"));
+    eventually("had a damaged state at this node's start", || cluster.run(&cluster.remote("status")).1);
 
     for (node, name) in [(2, "naila"), (3, "nailb")] {
         rename_in_file(&mut cluster, node, "nails", name);
