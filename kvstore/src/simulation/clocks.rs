@@ -39,7 +39,8 @@ pub(super) async fn step_all(cluster: &Cluster) -> Result<(), String> {
     cluster.stop_node(restarted, Stop::any()).await;
     cluster.start_node(restarted);
     cluster.wait_until_ready().await?;
-    sleep(Duration::from_secs(1)).await;
+    // The alarm is raised once the difference has lasted a second.
+    sleep(Duration::from_secs(3)).await;
     for node in cluster.members_with_data() {
         let report: paxos_server::admin::Report = cluster.status(node).await?;
         if !report.alarms.iter().any(|alarm| alarm.starts_with("cluster time is")) {

@@ -231,7 +231,9 @@ async fn compare_replicas(cluster: &Cluster) -> Result<(), String> {
     let mut states = BTreeMap::new();
     for node in cluster.members_with_data() {
         let report: Report = cluster.status(node).await?;
-        if !report.ready || !report.alarms.is_empty() || report.groups.len() != usize::from(plan.groups) {
+        // A gap is an event of the past, which stays listed for an hour.
+        let has_alarm = report.alarms.iter().any(|alarm| !alarm.starts_with("the archive has a gap"));
+        if !report.ready || has_alarm || report.groups.len() != usize::from(plan.groups) {
             return Err(format!("node {node} reports {report:?}"));
         }
         let used =

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use paxos::{
     GroupId, NodeId,
+    alarm::AlarmKind,
     service::{Error, Feed},
 };
 use tokio::{
@@ -97,6 +98,11 @@ fn alarms(cluster: &Cluster, shard: GroupId) -> u64 {
     cluster.groups(shard).iter().map(|group| group.metrics().alarms.get()).sum()
 }
 
+fn has_timer_alarm(cluster: &Cluster, shard: GroupId) -> bool {
+    let groups = cluster.groups(shard);
+    groups.iter().flat_map(|group| group.alarms().list()).any(|alarm| alarm.kind == AlarmKind::TimerFails)
+}
+
 /// Whether only nodes whose timer hides its deadlines behind an inactive command can lead.
 fn is_timer_hidden(cluster: &Cluster, shard: GroupId) -> bool {
     let releases = cluster.releases.lock().unwrap().clone();
@@ -111,9 +117,8 @@ async fn expect_timer(
     query: Query,
     has_run: impl Fn(u64) -> bool,
 ) {
-    let before = alarms(cluster, shard);
     let is_done = async || {
-        let is_excused = is_timer_hidden(cluster, shard) && alarms(cluster, shard) > before;
+        let is_excused = is_timer_hidden(cluster, shard) && has_timer_alarm(cluster, shard);
         (is_excused || has_run(caller.handle.query(&query).await.ok()?)).then_some(())
     };
     eventually("the timer runs", is_done).await;

@@ -320,8 +320,8 @@ fn http_reports_node_status(cluster: &Cluster) {
     assert_eq!(
         fields(&status),
         expected(
-            "node_id cluster_id version level storage uptime_seconds groups ready stopping alarms resp http clients \
-             data_bytes disk traffic leader_changes handovers maintenance identity"
+            "node_id cluster_id version level storage uptime_seconds groups ready stopping alarms alarm_details \
+             conditions resp http clients data_bytes disk traffic leader_changes handovers maintenance identity"
         )
     );
     assert_eq!(

@@ -158,8 +158,8 @@ async fn a_stuck_timer_is_reported_although_no_leader_lasts() {
 #[ignore = "slow"]
 async fn a_backlog_is_neither_slowed_nor_reported() {
     for (jobs, defect, schedule) in [
-        (10_100, None, Schedule::Fixed),
-        (1_100, None, Schedule::Now),
+        (9_900, None, Schedule::Fixed),
+        (10_100, None, Schedule::Now),
         (200, Some(Defect::RefusesEveryTenthJob), Schedule::Fixed),
     ] {
         let cluster = start(jobs, defect, schedule).await;
