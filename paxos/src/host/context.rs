@@ -90,7 +90,7 @@ impl GroupView {
         self.health.condition().admits(Need::Any)
     }
 
-    /// What a client is told if the replica's condition does not admit its request.
+    /// The error for a request that the replica's condition does not admit.
     #[inline]
     pub(super) fn refusal(&self, need: Need) -> Option<(UnavailableCause, String)> {
         let condition = self.health.condition();

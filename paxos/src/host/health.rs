@@ -124,7 +124,7 @@ impl Health {
         self.update(Cause::Ended, Some((condition, text::one_line(end.reason()))));
     }
 
-    /// The gauges change first, so that whoever sees a condition also sees them.
+    /// The gauges change first, so that they are current by the time a condition is visible.
     fn update(&self, cause: Cause, state: Option<(Condition, String)>) {
         let mut causes = lock(&self.causes);
         match state {

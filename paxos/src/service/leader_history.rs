@@ -1,4 +1,4 @@
-//! Tells a lost majority from overload.
+//! Distinguishes a lost majority from overload.
 //!
 //! Without a leader nothing completes, so queues fill and calls grow old. The limits that then refuse a request cannot tell
 //! that from overload, even just after the leader is back. Only the history of the request's whole lifetime can.

@@ -29,7 +29,7 @@ const MAX_LEADER_BACKOFF: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Route {
-    /// The current connection, or why there is none. That may end in the code of a [`cause`].
+    /// The current connection, or the error that prevents one. Its text may end in the code of a [`cause`].
     pub(super) connection: Result<Arc<Connection>, String>,
     pub(super) members: Vec<(NodeId, String)>,
     membership_version: u64,

@@ -26,7 +26,7 @@ pub(super) fn report<R: 'static>(open: Open<R>) -> Open<R> {
     })
 }
 
-/// The time tells apart two files that got the same inode.
+/// The time distinguishes two files that got the same inode.
 fn identify(path: &Path) -> Option<(u64, i64, i64)> {
     path.metadata().ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
 }
