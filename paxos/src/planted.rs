@@ -13,12 +13,16 @@ macro_rules! bugs {
 }
 
 bugs! {
+    AnyReleaseIsEvidence,
     AnyStandbyTakesOver,
     CallInDoubtIsNotCancelled,
+    CatchUpDropsDisputedState,
     ChangeAnsweredEarly,
+    CopiesAreEvidence,
     DigestAtWrongSlot,
     DistrustedStateIsRead,
     EmptyNodesBootstrapAgain,
+    EmptyPeerIsHealthy,
     EvidenceNotRestored,
     EvidenceNotShared,
     FixedTransferTimeout,
@@ -68,6 +72,7 @@ bugs! {
     ShutdownWithoutCheckpoint,
     SlowLeaderStays,
     StalledLeaderStays,
+    StandbyNeedsNoMajority,
     StepIsNoOutage,
     StepIsRecordedAtOnce,
     TimeFollowsWallClocks,
@@ -77,6 +82,7 @@ bugs! {
     TimerTrustsIdleLog,
     TrimBeforeSnapshot,
     UnheardPeerIsExcused,
+    UnreadableStateIsStuck,
     WatchMissesChange,
     WatchResumesStale,
     WatchesShareNothing,

@@ -26,7 +26,7 @@ use alloc::{
 use serde::{Deserialize, Serialize};
 
 #[cfg(feature = "runtime")]
-pub(crate) use self::read_back::{joined, on_deep_stack};
+pub(crate) use self::read_back::{Unreadable, joined, on_deep_stack};
 #[cfg(feature = "std")]
 pub use self::{
     files::FileSnapshots,

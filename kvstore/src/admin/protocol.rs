@@ -101,6 +101,7 @@ pub(crate) fn command(request: &Request) -> Option<Vec<String>> {
         Action::Maintain { node, duration } => words!["KV.MEMBER", "MAINTENANCE", node, duration.as_millis()],
         Action::Diff => words!["KV.MEMBER", "DIFF"],
         Action::Adopt { donor } => words!["KV.MEMBER", "ADOPT", donor],
+        Action::Dismiss { node } => words!["KV.MEMBER", "DISMISS", node],
         // These two have no options.
         Action::Placement(change) => return Some(placement_command(change)),
         Action::Poison => return Some(words!["KV.SKIP"]),

@@ -70,12 +70,14 @@ kinds! {
     DiskStalled = "disk_stalled", Critical;
     /// Snapshots cannot be saved or restored, so the log grows.
     SnapshotsFail = "snapshots_fail", Warning;
-    /// The state is wrong, and awaits a repair.
+    /// The state is outvoted or damaged, and awaits a repair or an operator.
     Withheld = "withheld", Warning;
     /// The replica votes, but does not serve, during an upgrade.
     Standby = "standby", Notice;
     /// A peer's state has replaced this one within the last hour.
     Repaired = "repaired", Warning;
+    /// A peer's state has replaced one that differed, and no operator has dismissed that.
+    StateReplaced = "state_replaced", Warning;
     /// The state was too damaged to be opened, within the last hour, and has been set aside.
     StateSetAside = "state_set_aside", Warning;
     /// The state is wrong or damaged, but serves because no other voter has a better one.

@@ -118,7 +118,9 @@ pub(super) fn follow_status(group: &GroupView, replica: &Replica, status: &Group
         AlarmKind::StateDisputed,
         (differs && group.is_disputed).then(|| format!("{difference}, and no majority confirms it")),
     );
-    set_if(differs && !group.is_disputed, AlarmKind::StateDiffers, difference);
+    let rollout =
+        if group.do_releases_differ { " that runs another executable, so stop the rollout" } else { "" };
+    set(AlarmKind::StateDiffers, (differs && !group.is_disputed).then(|| format!("{difference}{rollout}")));
     set_if(
         replica.uncovered_voters() > 0,
         AlarmKind::UncoveredVoter,

@@ -3,9 +3,8 @@
 //!
 //! 1. The leader starts a round at its last slot, which no replica can have passed.
 //! 2. Each replica computes its digest at that slot and sends it to all members.
-//! 3. Each replica judges only itself. It raises an alarm for every peer that differs, and asks for a
-//!    [repair](super::repair) if a quorum of voters agrees on a different digest. They must run the same release as
-//!    this replica, unless all declare their digests stable.
+//! 3. Each replica judges only itself. It raises an alarm for every peer that differs, and passes the [`Vote`] to
+//!    [`repair`](super::repair).
 //!
 //! A replica that misses the slot, has no digest or runs an older release reports nothing, and silence is
 //! never held against it. Any message may be lost: a replica requests rounds until one has verified it.
@@ -17,13 +16,15 @@
 mod relation;
 mod rounds;
 mod scans;
+mod vote;
 
 use std::{boxed::Box, collections::VecDeque, string::String, time::Duration, vec::Vec};
 
-pub(super) use self::rounds::Outvoted;
+pub(super) use self::vote::Vote;
 use self::{
     relation::{Relation, is_same_release},
     rounds::{MAX_ROUNDS, Rounds, Verdict},
+    vote::History,
 };
 use super::{
     context::Context,
@@ -64,25 +65,42 @@ pub(super) struct Audit {
     unsent: VecDeque<(Round, Report)>,
 }
 
+/// What the reports of a round so far say about this replica's state.
+pub(super) struct Ruling {
+    pub(super) round: Round,
+    pub(super) vote: Vote,
+    pub(super) is_stable: bool,
+    /// Whether a peer differs and no majority confirms the state. `None` if that is open, or a later round has decided it.
+    pub(super) is_disputed: Option<bool>,
+}
+
 /// How a replica on standby compares with a peer that serves.
 pub(super) struct Match {
     pub(super) round: Round,
     pub(super) peer: NodeId,
+    pub(super) has_equal_digest: bool,
+    /// Also in all that the digest omits, as far as the round and the releases show that.
     pub(super) is_equal: bool,
     pub(super) is_same_release: bool,
 }
 
 impl Match {
-    /// Whether the state of `own` is right.
-    pub(super) const fn proves(&self, own: &Interpreter) -> bool {
-        self.is_equal && (!own.record.has_hidden_changes || (self.round.is_full() && self.is_same_release))
+    /// Whether `own` has computed the peer's results. Any other difference is not due to the interpreter, so it takes a
+    /// [`Vote`] to say which state is wrong.
+    pub(super) fn proves(&self, own: &Interpreter) -> bool {
+        if own.record.has_hidden_changes {
+            self.is_equal && self.round.is_full() && self.is_same_release
+        } else {
+            self.has_equal_digest && (self.is_equal || !planted::is(Bug::StandbyNeedsNoMajority))
+        }
     }
 }
 
 impl Audit {
-    pub(super) const fn new(own: NodeId, now: Time) -> Self {
+    /// `is_empty` says whether the machine has applied nothing.
+    pub(super) const fn new(own: NodeId, is_empty: bool, now: Time) -> Self {
         Self {
-            rounds: Rounds::new(own, now),
+            rounds: Rounds::new(own, History::new(is_empty), now),
             computation: None,
             compared: Slot::ZERO,
             own: None,
@@ -126,17 +144,29 @@ impl Audit {
             reports.iter().map(move |(peer, (_, theirs))| Match {
                 round,
                 peer: *peer,
+                has_equal_digest: own.digest == theirs.digest,
                 is_equal: Relation::of(own, theirs) == Relation::Equal,
                 is_same_release: is_same_release(own, theirs),
             })
         })
     }
 
-    /// The state is being replaced, so it must be verified again.
+    /// A snapshot is about to replace the state.
+    pub(super) fn on_restore<I: Io>(&mut self, cx: &Context<'_, I>) {
+        self.reverify(cx);
+        self.rounds.history = History::default();
+    }
+
+    /// An operator's choice of a state counts as an agreement.
+    pub(super) const fn on_adopted(&mut self) {
+        self.rounds.history = History::AGREED;
+    }
+
+    /// No earlier comparison applies to the state.
     pub(super) fn reverify<I: Io>(&mut self, cx: &Context<'_, I>) {
         self.unsent.clear();
         self.rounds.forget();
-        self.rounds.reverify(cx.now);
+        self.rounds.reverify_urgently(cx.now);
         cx.group.metrics.digest_mismatches.set(0);
     }
 
@@ -175,6 +205,10 @@ impl Audit {
         if status.membership.members.len() == 1 || cx.group.has_left() {
             self.rounds.skip(now);
             self.rounds.forget();
+            if status.membership.member(cx.group.identity.node).is_some() {
+                // The only replica agrees with itself.
+                self.rounds.history = History::AGREED;
+            }
             return cx.group.metrics.digest_mismatches.set(0);
         }
         let is_catching_up = applied == Slot::ZERO
@@ -186,7 +220,7 @@ impl Audit {
         }
         if let Some((leader, is_urgent)) = self.rounds.take_request(now) {
             self.send(cx, leader, AuditMessage::Request { is_urgent });
-            if !cx.group.is_visible() {
+            if !cx.group.is_compared() {
                 // No round can verify this state.
                 self.rounds.stop_requesting();
             }
@@ -205,7 +239,7 @@ impl Audit {
         cx: &mut Context<'_, I>,
         from @ (node, storage): (NodeId, StorageId),
         message: AuditMessage,
-    ) -> Option<Outvoted> {
+    ) -> Option<Ruling> {
         match message {
             AuditMessage::Request { is_urgent } => {
                 if cx.group.membership.member(node).is_some() {
@@ -270,7 +304,7 @@ impl Audit {
             cx.machine.is_at(round.slot) || planted::is(Bug::DigestAtWrongSlot) && cx.machine.get().is_some();
         let begins = is_at_slot
             && self.computation.is_none()
-            && (cx.group.is_visible() || self.inquiry.is_some() || cx.machine.is_on_standby());
+            && (cx.group.is_compared() || self.inquiry.is_some() || cx.machine.is_on_standby());
         if begins {
             self.computation = Some(CancelOnDrop::default());
         }
@@ -291,12 +325,12 @@ impl Audit {
         cx: &mut Context<'_, I>,
         round: Round,
         Computed { report, inquiry, listing }: Computed,
-    ) -> Option<Outvoted> {
+    ) -> Option<Ruling> {
         if self.computation.take().is_some_and(|computation| computation.is_cancelled()) {
             return None;
         }
         let Identity { node, storage, .. } = cx.group.identity;
-        let is_withheld = !cx.group.is_visible();
+        let is_withheld = !cx.group.is_compared();
         if let Some((to, Inquiry { id, .. })) = inquiry {
             let digest = report.as_ref().ok().and_then(|report| Some(report.as_ref()?.0.digest));
             answer(cx, to, id, (round.slot, digest), listing);
@@ -315,6 +349,7 @@ impl Audit {
             }
             _ if is_withheld => {}
             Ok(Some((report, digests))) => {
+                let report = self.rounds.history.sign(round, report);
                 cx.group.metrics.digests.increment();
                 self.own = Some(digests);
                 self.wake_at = digests.epoch.map(|_| cx.now.plus(HEALTH_INTERVAL));
@@ -347,24 +382,34 @@ impl Audit {
         round: Round,
         from: (NodeId, StorageId),
         report: Report,
-    ) -> Option<Outvoted> {
+    ) -> Option<Ruling> {
         let members = &cx.group.membership;
         for peer in self.rounds.on_report(cx.now, round, from, report, members) {
             log!(error, cx, slot = %round.slot, %peer, "this replica's state digest differs from a peer's");
         }
         cx.group.metrics.digest_mismatches.set(self.rounds.differing_peers() as u64);
-        let Verdict { comparison, outvoted, has_same_release } =
+        let Verdict { comparison, vote, is_unconfirmed, has_same_release, do_releases_differ } =
             self.rounds.evaluate(cx.now, round, members)?;
-        if self.compared <= round.slot {
+        let is_newest = self.compared <= round.slot;
+        if is_newest {
             self.compared = round.slot;
             cx.group.is_disputed = comparison.is_disputed;
+            cx.group.do_releases_differ = do_releases_differ;
             cx.io.notify(Notice::Compared(comparison));
         }
         let own = self.own?;
         if has_same_release && self.rounds.wants_full(cx.now, own.epoch) {
             self.request_full(cx);
         }
-        outvoted.filter(|_| !own.declines_repair)
+        let is_against = matches!(vote, Vote::Outvoted(_) | Vote::Refuted(_));
+        let vote = if is_against && own.declines_repair { Vote::Disputed } else { vote };
+        let is_stable = self.rounds.reports(round)?.get(&cx.group.identity.node)?.1.is_stable();
+        Some(Ruling {
+            round,
+            vote,
+            is_stable,
+            is_disputed: is_unconfirmed.filter(|_| is_newest || round.is_full()),
+        })
     }
 
     /// Sends a request to the leader, which may be this replica.

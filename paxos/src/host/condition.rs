@@ -22,7 +22,7 @@ pub enum Condition {
         /// Nothing else is wrong, and it stays on standby until more nodes are upgraded.
         awaits_upgrade: bool,
     },
-    /// It votes, but its state is wrong or damaged, and awaits a repair.
+    /// It votes, but its state is outvoted or damaged, and awaits a repair or an operator.
     Withheld,
     /// It has failed or was stopped, and no longer votes.
     Halted {

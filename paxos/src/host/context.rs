@@ -81,6 +81,10 @@ pub(super) struct GroupView {
     pub(super) membership: Membership,
     /// See [`DigestComparison::is_disputed`](super::DigestComparison::is_disputed).
     pub(super) is_disputed: bool,
+    /// A peer with another executable has another state.
+    pub(super) do_releases_differ: bool,
+    /// The state is withheld only because it is outvoted, so a later round may clear it.
+    pub(super) is_suspended: bool,
 }
 
 impl GroupView {
@@ -88,6 +92,11 @@ impl GroupView {
     #[inline]
     pub(super) fn is_visible(&self) -> bool {
         self.health.condition().admits(Need::Any)
+    }
+
+    /// Whether the state takes part in comparisons.
+    pub(super) fn is_compared(&self) -> bool {
+        self.is_visible() || self.is_suspended
     }
 
     /// The error for a request that the replica's condition does not admit.
@@ -156,7 +165,11 @@ impl<C> Base<C> {
             leader: self.group.leader,
             is_quiesced: self.replica.is_quiesced(),
             condition: self.group.health.condition(),
-            differences: (self.group.metrics.digest_mismatches.get(), self.group.is_disputed),
+            differences: (
+                self.group.metrics.digest_mismatches.get(),
+                self.group.is_disputed,
+                self.group.do_releases_differ,
+            ),
             is_disk_stalled: self.replica.is_disk_stalled(),
             are_snapshots_blocked,
             uncovered_voters: self.replica.uncovered_voters(),

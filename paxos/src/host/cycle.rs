@@ -8,7 +8,7 @@ use super::{
     alarms::{self, Incidents},
     any_machine::AnyMachine,
     applying::{Applying, withhold_replies},
-    audit::{Audit, Outvoted},
+    audit::{Audit, Ruling},
     condition::Need,
     context::{Base, Budget, Context, GroupView, Settings},
     end::End,
@@ -153,7 +153,7 @@ impl<C> Host<C> {
         };
         let repair = Repair::new(repair, now);
         let membership = status.membership;
-        let group = GroupView {
+        let mut group = GroupView {
             id,
             identity,
             settings,
@@ -163,8 +163,10 @@ impl<C> Host<C> {
             leader: None,
             membership,
             is_disputed: false,
+            do_releases_differ: false,
+            is_suspended: false,
         };
-        repair.show(now, &group.health);
+        repair.show(now, &mut group);
         if !identity.storage.is_witness() {
             machine.refresh_interpreter();
             group.begin_standby(&machine);
@@ -179,7 +181,7 @@ impl<C> Host<C> {
             applying: Applying::new(offload),
             reads: Reads::new(offload),
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
-            audit: Audit::new(identity.node, now),
+            audit: Audit::new(identity.node, machine.is_at(Slot::ZERO), now),
             repair,
             standby: Standby::default(),
             evidence,
@@ -308,6 +310,8 @@ impl<C> Host<C> {
             Event::CompareDigests => parts.audit.request_urgently(now),
             Event::Inquire(inquiry) => parts.audit.inquire(cx, *inquiry),
             Event::Adopt(donor) => parts.repair.adopt(cx, donor),
+            Event::Keep => parts.repair.keep(cx),
+            Event::Dismiss => parts.repair.dismiss(cx),
             Event::StopApplying => {
                 cx.step(Input::HoldApply(true));
                 self.final_slot = Some(cx.replica.status(now).applied);
@@ -529,7 +533,7 @@ impl<C> Host<C> {
         self.log_handover(outline);
         alarms::follow_status(group, &self.base.replica, &status);
         self.parts.incidents.update(now, group);
-        self.parts.repair.show_last(now, &group.health);
+        self.parts.repair.show_past(now, group);
         *lock(&group.metrics.last_handover) = self.base.replica.last_handover().copied();
         self.gauges.set(now, outline, &status, &group.metrics, group.identity.node);
         status
@@ -584,21 +588,21 @@ impl Parts {
         if let AuditMessage::Extension(extension) = &message {
             match **extension {
                 _ if cx.group.membership.member(node).is_none() => return,
-                Extension::Seek { needs } => self.repair.on_seek(cx, node, needs),
-                Extension::Condition { is_healthy } => self.repair.on_condition(node, is_healthy),
+                Extension::Seek { needs, trimmed } => self.repair.on_seek(cx, node, needs, trimmed),
+                Extension::Condition { is_healthy } => self.repair.on_condition(cx, from, is_healthy),
                 Extension::Standing { standing, wants_answer } => {
                     self.standby.on_standing(cx, &self.repair, node, (standing, wants_answer));
                 }
                 _ => {}
             }
         }
-        let outvoted = self.audit.on_message(cx, from, message);
-        self.contain(cx, outvoted);
+        let ruling = self.audit.on_message(cx, from, message);
+        self.contain(cx, ruling);
     }
 
-    fn contain<I: Io>(&mut self, cx: &mut Context<'_, I>, outvoted: Option<Outvoted>) {
-        if let Some(Outvoted { slot, by, is_stable }) = outvoted {
-            self.repair.on_outvoted(cx, slot, by, is_stable);
+    fn contain<I: Io>(&mut self, cx: &mut Context<'_, I>, ruling: Option<Ruling>) {
+        if let Some(ruling) = ruling {
+            self.repair.on_ruling(cx, ruling);
         }
     }
 
@@ -612,8 +616,8 @@ impl Parts {
                 self.audit.compute(cx, round, *frozen);
             }
             Done::Digested { round, computed } => {
-                let outvoted = self.audit.digested(cx, round, *computed);
-                self.contain(cx, outvoted);
+                let ruling = self.audit.digested(cx, round, *computed);
+                self.contain(cx, ruling);
             }
             Done::SetAside(result) => self.repair.on_set_aside(cx, result),
             Done::Saved(saved) => self.snapshots.saved(cx, saved),
@@ -622,7 +626,9 @@ impl Parts {
                 if !cx.group.is_witness() {
                     cx.refresh_interpreter();
                 }
-                self.repair.on_restored(cx);
+                if self.repair.on_restored(cx) {
+                    self.audit.on_adopted();
+                }
             }
             Done::RestoreInterrupted { upto, machine, why } => {
                 self.snapshots.on_restore_interrupted(cx, upto, machine, &why);
@@ -663,6 +669,7 @@ impl Parts {
             Output::LoadChunk { to, upto, offset, max_bytes } => {
                 self.snapshots.load_chunk(cx, ChunkRequest { to, upto, offset, max_bytes });
             }
+            Output::StoreChunk { upto, .. } if !self.repair.admits_snapshot(cx, upto) => {}
             Output::StoreChunk { upto, total, offset, data } => {
                 self.snapshots.store_chunk(cx, upto, offset, Chunk { total, data });
             }
@@ -738,7 +745,7 @@ impl Parts {
                     break;
                 }
                 Some(Step::Restore(upto)) => {
-                    self.audit.reverify(cx);
+                    self.audit.on_restore(cx);
                     self.reads.requeue(cx);
                     self.snapshots.restore(cx, upto);
                 }

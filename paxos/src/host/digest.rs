@@ -69,7 +69,13 @@ impl Frozen {
             let strict =
                 Some(Strict { release: mix(build, digests.scheme), digest: mix(digests.strict, contents) });
             Ok(Some((
-                Report { digest: digests.portable, is_stable, cost: cost + clock().since(began), strict },
+                Report {
+                    digest: digests.portable,
+                    is_stable,
+                    cost: cost + clock().since(began),
+                    strict,
+                    basis: None,
+                },
                 digests,
             )))
         });

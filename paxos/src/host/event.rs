@@ -69,6 +69,10 @@ pub(crate) enum Event {
     Inquire(Box<Inquiry>),
     /// A user asks this replica to take the state of that peer.
     Adopt(NodeId),
+    /// A user chooses this replica's state, although it may be outvoted.
+    Keep,
+    /// A user ends the report of the states that were replaced.
+    Dismiss,
     /// The node shuts down. The machine gets no further entries, so that a checkpoint covers all that it has applied.
     StopApplying,
     /// A paused state machine may be able to continue.

@@ -6,7 +6,7 @@ use std::{
     string::String,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU8, Ordering},
+        atomic::{AtomicBool, AtomicU8, Ordering},
     },
 };
 
@@ -50,6 +50,8 @@ pub(crate) struct Health {
     pub(crate) node: NodeId,
     pub(crate) alarms: Alarms,
     pub(crate) metrics: Arc<GroupMetrics>,
+    /// The state is disputed, or a replaced one is still reported, so only an operator may delete the replica.
+    pub(crate) has_unique_state: AtomicBool,
     /// Each cause that applies, with its condition and its reason.
     causes: Mutex<BTreeMap<Cause, (Condition, String)>>,
     /// The index of the resulting condition, which every request reads without a lock.
@@ -61,7 +63,14 @@ impl Health {
         let metrics = Arc::<GroupMetrics>::default();
         let counted = Arc::clone(&metrics);
         let alarms = Alarms::new(node, Some(group), move || counted.alarms.increment());
-        Self { node, alarms, metrics, causes: Mutex::default(), current: AtomicU8::new(0) }
+        Self {
+            node,
+            alarms,
+            metrics,
+            has_unique_state: AtomicBool::new(false),
+            causes: Mutex::default(),
+            current: AtomicU8::new(0),
+        }
     }
 
     #[inline]

@@ -2,12 +2,13 @@
 //!
 //! A replica on standby withholds its state as in a [repair](super::repair), and compares it with those that serve.
 //!
-//! - If they have its version, it is confirmed if it is equal, and otherwise replaced.
+//! - If they have its version, it is confirmed if it has computed their results, and otherwise replaced.
 //! - If they have another one, it waits until its own is preferred. If it is equal then, it ends their term.
 //! - If nobody serves, the replica whose state is known to be right for the most slots takes over.
 //!
 //! So if the versions compute different results, the last replica with the old one serves until it is upgraded itself. Its
-//! state then has every result that a client has seen, and replaces the others.
+//! state then has every result that a client has seen, and replaces the others. A difference that the version cannot have caused,
+//! or that was there before, replaces nothing: the replica is confirmed, and a [vote](super::audit::Vote) or an operator decides.
 
 mod decision;
 
@@ -20,13 +21,13 @@ use super::{
     context::Context,
     health::Cause,
     io::{Io, Notice},
-    repair::{Repair, Restriction},
+    repair::{Ground, Repair, Restriction},
     status::StandbyStatus,
 };
 use crate::{
     core::{Input, Token},
     state_machine::interpreter::{Command, Interpreter, Record},
-    types::{Ballot, NodeId, Slot, Time},
+    types::{Ballot, Member, NodeId, Slot, Time},
     wire::audit::{Extension, Standing},
 };
 
@@ -211,6 +212,7 @@ impl Standby {
             matches: &self.matches,
             waited: cx.now.since(since),
             was_replaced: self.was_replaced,
+            is_disputed: repair.is_disputed(),
         };
         let decision = situation.decide();
         self.verified = situation.right_upto(&standing).unwrap_or_default();
@@ -246,10 +248,14 @@ impl Standby {
             }
             Some(Decision::Replace(donors)) => {
                 self.was_replaced = true;
+                // Only a minority's word says that the difference is due to the version.
+                let is_doubtful = self.matches.iter().all(|it| !it.is_equal)
+                    && !cx.group.membership.is_quorum(|voter: &Member| donors.contains(&voter.node));
                 repair.withhold(
                     cx,
                     format!("the results of its {} are not those of the group's version", own.name),
                     donors.clone(),
+                    if is_doubtful { Ground::Difference } else { Ground::Defect },
                 );
             }
             // Without a leader, the proposal would wait for one that may be serving.

@@ -140,9 +140,9 @@ pub struct DigestComparison {
     pub digest: u64,
     /// The peers that reported the same digest.
     pub equal: Vec<NodeId>,
-    /// The peers that reported another digest. Those for which an upgrade can explain that are in neither list.
+    /// The peers that reported another digest.
     pub different: Vec<NodeId>,
-    /// This replica serves although a peer differs, no upgrade explains that, and no majority confirms its state.
+    /// A peer with the same executable or a stable digest differs, and no majority confirms this replica's state.
     pub is_disputed: bool,
 }
 
@@ -151,6 +151,8 @@ pub struct DigestComparison {
 pub(crate) struct RepairStatus {
     /// When the last attempt has ended, with the cause of the repair or of the failure.
     pub(crate) last: Option<(Time, Result<String, String>)>,
+    /// How many requests to keep or dismiss a state have been handled.
+    pub(crate) requests: u64,
 }
 
 /// What the node shows of a group's [standby](super::standby).
@@ -170,8 +172,8 @@ pub(super) struct Outline {
     pub(super) leader: Option<Ballot>,
     pub(super) is_quiesced: bool,
     pub(super) condition: Condition,
-    /// How many peers have another state, and whether this one is disputed.
-    pub(super) differences: (u64, bool),
+    /// How many peers have another state, whether this one is disputed, and whether they have another release.
+    pub(super) differences: (u64, bool, bool),
     pub(super) is_disk_stalled: bool,
     pub(super) are_snapshots_blocked: bool,
     pub(super) uncovered_voters: usize,

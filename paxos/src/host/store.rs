@@ -13,8 +13,9 @@ use std::{
 
 use super::{any_machine::AnyMachine, fault::Fault};
 use crate::{
+    planted::{self, Bug},
     recovery,
-    snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
+    snapshot::{SnapshotError, SnapshotHeader, SnapshotStore, Unreadable},
     state_machine::{Provenance, SnapshotSource},
     support::unwind::caught,
     types::Slot,
@@ -147,13 +148,27 @@ pub(crate) fn save_checkpoint(
     })
 }
 
+/// Keeps the bytes of a state even if they cannot be read back, which may be just what is wrong with it.
+struct Unchecked(Box<dyn SnapshotSource>);
+
+impl SnapshotSource for Unchecked {
+    fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
+        match self.0.write_to(to) {
+            Err(error) if Unreadable::is(&error) && !planted::is(Bug::UnreadableStateIsStuck) => Ok(()),
+            written => written,
+        }
+    }
+}
+
 pub(super) fn set_aside(
     store: &dyn SnapshotStore,
     header: &SnapshotHeader,
     source: Box<dyn SnapshotSource>,
+    is_second: bool,
     cancel: Cancel,
 ) -> Result<(), SnapshotError> {
-    call(|| store.set_aside(header, Box::new(Cancellable { inner: source, cancel })))
+    let source = Box::new(Unchecked(Box::new(Cancellable { inner: source, cancel })));
+    call(|| if is_second { store.set_aside_again(header, source) } else { store.set_aside(header, source) })
 }
 
 /// Replaces a machine's state with a snapshot. On error the machine is dropped, since its state is undefined.

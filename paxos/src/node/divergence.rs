@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     format,
     string::String,
+    sync::atomic::Ordering::Relaxed,
     time::Duration,
     vec::Vec,
 };
@@ -17,6 +18,7 @@ use tokio::{
 
 use super::{event::Event, group::Group};
 use crate::{
+    alarm::AlarmKind,
     host::{self, Cause, Condition},
     recovery::listing::{Listing, Places, Scope},
     support::unwind::lock,
@@ -50,18 +52,18 @@ pub struct Differences {
     pub missing: Vec<(NodeId, String)>,
     /// How often the state of each replica in `sets` has been replaced since its process started.
     pub repairs: Vec<(NodeId, u64)>,
-    /// The replicas run different executables, so a field that an upgrade adds counts as a difference.
+    /// The replicas run different executables, so a difference may be a fault of the upgrade.
     pub has_several_executables: bool,
 }
 
-/// Why [`Group::differences`] or [`Group::adopt_state`] has failed.
+/// Why [`Group::differences`], [`Group::adopt_state`] or a related request has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DivergenceError(String);
 
 impl Group {
     /// Why this replica withholds its state: it differs from the majority's, or is damaged. The replica then refuses
-    /// requests and does not lead, but votes, until a peer's state has replaced its own.
+    /// requests and does not lead, but votes, until a peer's state has replaced its own or the dispute has ended.
     pub fn withheld(&self) -> Option<String> {
         self.0.health.reason(Cause::Withheld)
     }
@@ -126,6 +128,46 @@ impl Group {
         tokio::select! {
             biased;
             Some(result) = ended => result.map(drop).map_err(DivergenceError),
+            why = self.wait_halted() => Err(DivergenceError(why)),
+        }
+    }
+
+    /// Makes this replica serve although it is outvoted, so that the others can [adopt](Self::adopt_state) its state. No vote
+    /// counts against it until a majority has that state, or this node restarts.
+    ///
+    /// # Errors
+    ///
+    /// The state is damaged, or a peer's is already being installed.
+    pub async fn keep_state(&self) -> Result<(), DivergenceError> {
+        self.ask_repair(host::Event::Keep).await?;
+        self.withheld().map_or(Ok(()), |why| {
+            Err(DivergenceError(format!("the state is damaged, or already replaced: {why}")))
+        })
+    }
+
+    /// Ends the alarm [`StateReplaced`](crate::alarm::AlarmKind::StateReplaced), after which the next repair may overwrite
+    /// the copy that it names. Returns whether that alarm was raised.
+    ///
+    /// # Errors
+    ///
+    /// The replica has halted.
+    pub async fn dismiss_replaced_state(&self) -> Result<bool, DivergenceError> {
+        let was_raised = self.0.health.alarms.text(AlarmKind::StateReplaced).is_some();
+        self.ask_repair(host::Event::Dismiss).await.map(|()| was_raised)
+    }
+
+    pub(crate) fn has_unique_state(&self) -> bool {
+        self.0.health.has_unique_state.load(Relaxed)
+    }
+
+    async fn ask_repair(&self, event: host::Event) -> Result<(), DivergenceError> {
+        let mut repair = self.0.repair.subscribe();
+        let before = repair.borrow().requests;
+        self.0.notify(Event::Host(event));
+        let handled = async { repair.wait_for(|now| now.requests > before).await.is_ok() };
+        tokio::select! {
+            biased;
+            true = handled => Ok(()),
             why = self.wait_halted() => Err(DivergenceError(why)),
         }
     }

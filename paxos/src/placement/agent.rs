@@ -172,8 +172,11 @@ impl Agent {
             Some(Some(_)) => ReplicaState::Halted,
         };
         let step = steps::for_replica(entry, own.node, own.storage, state);
-        // A quarantined replica may have the only copy of some writes.
-        let step = step.filter(|step| *step != ReplicaStep::Release || !self.node.is_quarantined(group));
+        // A replica that is quarantined or in a dispute may have the only copy of some writes.
+        let is_needed = || {
+            self.node.is_quarantined(group) || self.node.group(group).is_some_and(|it| it.has_unique_state())
+        };
+        let step = step.filter(|step| *step != ReplicaStep::Release || !is_needed());
         // A node that has left the cluster keeps what it has.
         step.filter(|step| *step != ReplicaStep::Disown || map.nodes.contains_key(&own.node))
             .map(Step::Replica)

@@ -10,7 +10,7 @@ use super::{
 use crate::{NodeId, node::Node};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a drained node gets to delete its replicas. It never deletes a quarantined one, or any if its disk fails.
+/// How long a drained node gets to delete its replicas. It never deletes a quarantined or disputed one, or any if its disk fails.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns when the home group has stopped. An idle cluster causes no messages.

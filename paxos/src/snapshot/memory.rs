@@ -42,6 +42,7 @@ struct Held {
     partial: Option<Partial>,
     checkpoint: Option<(Slot, Bytes)>,
     aside: Option<(Slot, Bytes)>,
+    second_aside: Option<Bytes>,
     metadata: BTreeMap<Metadata, Vec<u8>>,
 }
 
@@ -212,6 +213,16 @@ impl SnapshotStore for MemorySnapshots {
     ) -> Result<(), SnapshotError> {
         let bytes = encode(header, source)?;
         self.groups().entry(header.group).or_default().aside = Some((header.upto, bytes));
+        Ok(())
+    }
+
+    fn set_aside_again(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        let bytes = encode(header, source)?;
+        self.groups().entry(header.group).or_default().second_aside = Some(bytes);
         Ok(())
     }
 

@@ -95,10 +95,24 @@ where
             let checked = joined(checking);
             stored?;
             wrote?;
-            checked.map_err(|error| {
-                io::Error::new(error.kind(), format!("the snapshot cannot be read back: {error}"))
-            })
+            checked.map_err(|error| Unreadable::error(error.kind(), &error))
         })
+    }
+}
+
+/// The error of a source that has written all its bytes, but cannot read them back.
+#[derive(Debug, thiserror::Error)]
+#[error("the snapshot cannot be read back: {0}")]
+pub(crate) struct Unreadable(String);
+
+impl Unreadable {
+    pub(crate) fn error(kind: io::ErrorKind, why: &dyn fmt::Display) -> io::Error {
+        io::Error::new(kind, Self(format!("{why}")))
+    }
+
+    #[cfg(feature = "runtime")]
+    pub(crate) fn is(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<Self>)
     }
 }
 

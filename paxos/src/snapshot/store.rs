@@ -91,6 +91,20 @@ pub trait SnapshotStore: Send + Sync + 'static {
         Err(SnapshotError::Off("the store does not implement `set_aside`".into()))
     }
 
+    /// Like [`set_aside`](Self::set_aside), but into a second place, so that the state in the first one stays. The node
+    /// calls it while no operator has dismissed the report of that state.
+    ///
+    /// With the default, the replacement waits for that dismissal.
+    fn set_aside_again(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        let _ = (header, source);
+        let why = "the store has one place, and its state is still reported; end that with 'member dismiss'";
+        Err(SnapshotError::io("setting a second state aside", io::Error::other(why)))
+    }
+
     /// The slot and the machine's bytes of the state that was last [set aside](Self::set_aside).
     #[allow(clippy::type_complexity)]
     fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn io::Read + Send>)>, SnapshotError> {
@@ -136,7 +150,7 @@ pub enum Metadata {
     /// What the replica knows of its peers' disks and of recent leaders, to detect
     /// rolled-back disks (`paxos/book/internals/protocol.md#rolled-back-disks`).
     Evidence,
-    /// Whether the replica's state is wrong, and awaits a repair.
+    /// Whether the replica's state is wrong or disputed, and whether a vote has replaced one.
     Repair,
 }
 
@@ -352,6 +366,14 @@ impl<S: SnapshotStore + ?Sized> SnapshotStore for Box<S> {
         source: Box<dyn SnapshotSource>,
     ) -> Result<(), SnapshotError> {
         (**self).set_aside(header, source)
+    }
+
+    fn set_aside_again(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        (**self).set_aside_again(header, source)
     }
 
     fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn io::Read + Send>)>, SnapshotError> {

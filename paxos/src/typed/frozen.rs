@@ -23,9 +23,9 @@ use super::{
     codec::{self, MAX_LEVELS},
 };
 use crate::{
-    snapshot::{joined, on_deep_stack},
+    snapshot::{Unreadable, joined, on_deep_stack},
     state_machine::{Contents, DigestSource, Digests, MachineError, SnapshotSource, Visit},
-    support::hash,
+    support::{hash, unwind::caught},
 };
 
 const SLOW_CLONE: Duration = Duration::from_millis(50);
@@ -130,10 +130,12 @@ fn write_and_check<M: TypedStateMachine>(
     buffered.into_inner().map_err(io::IntoInnerError::into_error)?;
     let original = initial.filter(|initial| state.is_same(initial)).map_or(state, |initial| *initial);
 
-    let failed =
-        |why: &dyn std::fmt::Display| io::Error::other(format!("the snapshot cannot be read back: {why}"));
-    let read_back: M = codec::read(BufReader::new(spool), MAX_LEVELS).map_err(|why| failed(&why))?;
-    if (discriminant(&read_back), codec::digest(&read_back, MAX_LEVELS)?) != written {
+    let failed = |why: &dyn std::fmt::Display| Unreadable::error(io::ErrorKind::Other, why);
+    let read = caught("it panicked", || codec::read(BufReader::new(spool), MAX_LEVELS));
+    let read_back: M = read.map_err(|why| failed(&why))?.map_err(|why| failed(&why))?;
+    if (discriminant(&read_back), codec::digest(&read_back, MAX_LEVELS).map_err(|why| failed(&why))?)
+        != written
+    {
         return Err(failed(
             &"the state changes in a round trip; check that the `default` of each `skip_serializing_if` field \
               equals the skipped value",

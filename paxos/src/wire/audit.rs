@@ -56,11 +56,25 @@ impl Round {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) digest: u64,
+    /// Only releases up to 0.2.5 set it; see [`is_stable`](Self::is_stable).
     pub(crate) is_stable: bool,
     /// The time taken to compute the digest.
     pub(crate) cost: Duration,
     /// `None` from releases up to 0.2.4.
     pub(crate) strict: Option<Strict>,
+    /// `None` from releases up to 0.2.5.
+    #[serde(default)]
+    pub(crate) basis: Option<Basis>,
+}
+
+/// What decides whether a report is independent of an equal one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Basis {
+    is_stable: bool,
+    /// Since its state was loaded, the sender has been equal to all replicas, which all had its release.
+    pub(crate) has_agreed: bool,
+    /// The sender's process has applied the whole log.
+    pub(crate) is_from_start: bool,
 }
 
 /// A digest that only replicas of the same release can compare.
@@ -71,12 +85,23 @@ pub(crate) struct Strict {
 }
 
 impl Report {
+    /// Releases up to 0.2.5 give up their state for any majority of stable digests, so they must not see that this one is.
+    pub(crate) const fn with_basis(self, has_agreed: bool, is_from_start: bool) -> Self {
+        let basis = Some(Basis { is_stable: self.is_stable(), has_agreed, is_from_start });
+        Self { is_stable: false, basis, ..self }
+    }
+
+    /// Whether every release computes this digest for the same state.
+    pub(crate) const fn is_stable(&self) -> bool {
+        self.is_stable || matches!(self.basis, Some(Basis { is_stable: true, .. }))
+    }
+
     /// The form that releases up to 0.2.4 read. Later ones ignore it, or they would take its sender for such a release
     /// whenever the [`Extension`] is lost.
     pub(crate) const fn duplicate(self) -> Self {
         let cost =
             Duration::new(self.cost.as_secs(), self.cost.subsec_millis() * 1_000_000 + DUPLICATE_NANOS);
-        Self { cost, strict: None, ..self }
+        Self { cost, strict: None, basis: None, ..self }
     }
 
     pub(crate) const fn is_duplicate(self) -> bool {
@@ -128,6 +153,9 @@ pub(crate) enum Extension {
     /// The sender's state is unusable. The log must reach `needs`, so that a snapshot can replace it.
     Seek {
         needs: Slot,
+        /// A peer whose log ends earlier could catch up only from the sender's state.
+        #[serde(default)]
+        trimmed: Slot,
     },
     /// The answer to `Seek`.
     Condition {
@@ -201,7 +229,7 @@ impl Field for Audit {
             1 => AuditMessage::Start(round(Field::take(from)?)),
             2 => {
                 let (at, (digest, (is_stable, cost))) = Field::take(from)?;
-                AuditMessage::Report(round(at), Report { digest, is_stable, cost, strict: None })
+                AuditMessage::Report(round(at), Report { digest, is_stable, cost, strict: None, basis: None })
             }
             _ => return from.refuse("unknown audit type"),
         };
@@ -233,13 +261,14 @@ mod tests {
     fn audit_messages_round_trip_in_frames_that_older_releases_route_to_no_group() {
         let sender = Identity { cluster: ClusterId(1), node: NodeId(2), storage: StorageId(3) };
         let round = Round { slot: Slot(5), nonce: 6 };
-        let report = Report { digest: 7, is_stable: true, cost: Duration::from_millis(8), strict: None };
+        let report =
+            Report { digest: 7, is_stable: true, cost: Duration::from_millis(8), strict: None, basis: None };
         let request = AuditMessage::Request { is_urgent: true };
         for message in [
             request,
             AuditMessage::Start(round),
             AuditMessage::Report(round, report),
-            Extension::Report(round, report).into(),
+            Extension::Report(round, report.with_basis(true, false)).into(),
         ] {
             let frames = Outgoing::encode_audit(sender, GroupId(4), message.clone()).unwrap().to_frames();
             let frame = frames.iter().next().unwrap();

@@ -1,4 +1,4 @@
-//! Starts and stops the nodes: three with one group, or four with two shards that placement moves.
+//! Starts and stops the nodes: three with one group, of which one may be a witness, or four with two shards that placement moves.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use paxos::{
-    ClusterId, Group, GroupId, Member, Membership, Node, NodeId,
+    ClusterId, Group, GroupId, Member, Membership, Node, NodeId, SnapshotStore as _,
     node::{ClusterClock, Config},
     placement::{self, HostError, Placement},
     service::{Handle, Machine, Origin, Replica},
@@ -17,7 +17,7 @@ use paxos::{
     storage::Owner,
     typed::Service,
 };
-use paxos_backends::Memory;
+use paxos_backends::{Memory, MemoryDisk};
 use paxos_transports::{
     Network,
     client::{self, ClientConfig, Server, ServerConfig},
@@ -32,7 +32,7 @@ use crate::{
     MILLISECOND, MINUTE, SECOND,
     clients::Caller,
     hardware::{Disk, Hardware, Speed},
-    journal::{Journal, Query},
+    journal::{FAULTY, Journal, Query},
     on_disk::OnDisk,
     oracle,
 };
@@ -40,8 +40,25 @@ use crate::{
 const CLUSTER: ClusterId = ClusterId(1);
 const START: Duration = Duration::from_hours(500_000);
 
+#[derive(Clone, Copy)]
+pub(crate) struct Shape {
+    pub(crate) is_on_disk: bool,
+    pub(crate) is_sharded: bool,
+    /// Whether node 3 is one.
+    pub(crate) has_witness: bool,
+    /// `None` leaves it to chance.
+    pub(crate) has_short_log: Option<bool>,
+}
+
+impl Shape {
+    pub(crate) const fn of(seed: u64) -> Self {
+        Self { is_on_disk: seed & 1 > 0, is_sharded: seed & 2 > 0, has_witness: false, has_short_log: None }
+    }
+}
+
 pub(crate) struct Cluster {
     pub(crate) is_on_disk: bool,
+    witness: Option<u64>,
     config: Config,
     pub(crate) shards: Vec<GroupId>,
     pub(crate) network: Network,
@@ -59,11 +76,11 @@ struct Process {
 }
 
 impl Cluster {
-    pub(crate) async fn start(seed: u64) -> Arc<Self> {
-        let is_sharded = seed & 2 > 0;
+    pub(crate) async fn start(shape: Shape, seed: u64) -> Arc<Self> {
+        let Shape { is_on_disk, is_sharded, has_witness, has_short_log } = shape;
         let nodes = 1..=3 + u64::from(is_sharded);
         let mut config = Config { storage_thread: false, ..Config::default() };
-        if fastrand::bool() {
+        if has_short_log.unwrap_or_else(fastrand::bool) {
             config.replica.snapshot_entries = 100;
             config.replica.keep_entries = 10;
             config.replica.max_laggard_entries = 0;
@@ -73,7 +90,8 @@ impl Cluster {
             config.replica.max_pending_commands = 200;
         }
         let cluster = Arc::new(Self {
-            is_on_disk: seed & 1 > 0,
+            is_on_disk,
+            witness: has_witness.then_some(3),
             config,
             shards: (1..=1 + u32::from(is_sharded)).map(GroupId).collect(),
             network: Network::with_seed(seed),
@@ -101,7 +119,9 @@ impl Cluster {
         }
         let hardware = self.hardware[&id].clone();
         hardware.speed.send_replace(Speed::Normal);
-        let open = async || Memory::open(&hardware.log, Owner { cluster: CLUSTER, node: NodeId(id) }).ok();
+        let open = async || {
+            Memory::open(&hardware.log.lock().unwrap(), Owner { cluster: CLUSTER, node: NodeId(id) }).ok()
+        };
         let disk = Disk(eventually("the log is released", open).await, hardware.speed.subscribe());
         let mut config = self.config.clone();
         config.seed = Some(fastrand::u64(..));
@@ -113,14 +133,20 @@ impl Cluster {
                     + Duration::from_millis(true_time_ms().saturating_add_signed(*clock_error.borrow()))
             })
             .snapshots(hardware.snapshots.clone());
+        let is_witness = self.witness == Some(id);
+        let builder = if is_witness { builder.witness() } else { builder };
         let node = Arc::new(builder.spawn().await.unwrap());
         let release = self.releases.lock().unwrap()[&id];
         oracle::note(format_args!("node {id} starts with release {release}"));
         let server = Server::for_pipes(ServerConfig::default()).unwrap();
         let host = Host { release, is_on_disk: self.is_on_disk, hardware, server, callers: Arc::default() };
         let members = self.nodes().into_iter().map(|id| Member::voter(NodeId(id), id.to_string()));
-        let origin = Origin::Members(Membership::new(members));
-        let placement = if let [group] = self.shards[..] {
+        let members = Membership::new(members);
+        let origin = Origin::Members(members.clone());
+        let placement = if is_witness {
+            node.witness_group(self.shards[0], Some(members)).await.unwrap();
+            None
+        } else if let [group] = self.shards[..] {
             placement::Host::open(&host, &node, group, origin).await.unwrap();
             None
         } else {
@@ -150,7 +176,7 @@ impl Cluster {
         let Some((node, connections)) = self.take(id).await else { return };
         let groups = node.groups();
         drop((node, connections));
-        self.hardware[&id].log.crash(0);
+        self.hardware[&id].log.lock().unwrap().crash(0);
         for group in groups {
             group.wait_halted().await;
         }
@@ -161,6 +187,15 @@ impl Cluster {
         if let Some((node, _connections)) = self.take(id).await {
             node.shutdown().await.unwrap();
         }
+    }
+
+    /// Only without placement. The node stays down.
+    pub(crate) async fn lose_disk(&self, id: u64) {
+        self.shut_down(id).await;
+        let hardware = &self.hardware[&id];
+        *hardware.log.lock().unwrap() = MemoryDisk::default();
+        hardware.databases.lock().unwrap().clear();
+        hardware.snapshots.remove_group(self.shards[0]).unwrap();
     }
 
     pub(crate) fn break_connections(&self, id: u64) {
@@ -184,7 +219,7 @@ impl Cluster {
         }
     }
 
-    /// Ends all faults, and waits until each shard has had the same three replicas, which all serve, for a while.
+    /// Ends all faults, and waits until each shard has had the same replicas, which all serve, for a while.
     pub(crate) async fn recover(&self) {
         self.end_faults().await;
         let serving = async || {
@@ -195,7 +230,8 @@ impl Cluster {
                     replicas.push((node, self.leader(*shard)?));
                 }
             }
-            (replicas.len() == 3 * self.shards.len()).then_some(replicas)
+            (replicas.len() + usize::from(self.witness.is_some()) == 3 * self.shards.len())
+                .then_some(replicas)
         };
         let is_stable = async || {
             let before = serving().await?;
@@ -215,6 +251,11 @@ impl Cluster {
 
     pub(crate) fn groups(&self, shard: GroupId) -> Vec<Group> {
         self.processes.lock().unwrap().values().filter_map(|process| process.node.group(shard)).collect()
+    }
+
+    /// Those with state.
+    pub(crate) fn replicas(&self, shard: GroupId) -> Vec<Group> {
+        self.groups(shard).into_iter().filter(|group| Some(group.node().0) != self.witness).collect()
     }
 
     pub(crate) fn leader(&self, shard: GroupId) -> Option<u64> {
@@ -242,8 +283,8 @@ impl Cluster {
             process.connections.spawn(process.host.server.clone().serve_pipe(CLUSTER, pipe));
             Ok(client)
         };
-        let config =
-            ClientConfig::new(CLUSTER, shard, self.nodes().iter().map(u64::to_string)).with_pipes(open);
+        let nodes = self.nodes().into_iter().filter(|node| Some(*node) != self.witness);
+        let config = ClientConfig::new(CLUSTER, shard, nodes.map(|node| node.to_string())).with_pipes(open);
         let handle: Handle<Journal<2>> = client::connect(config).await.unwrap();
         Caller::new(shard, &handle)
     }
@@ -315,6 +356,7 @@ impl placement::Host for Host {
     async fn open(&self, node: &Node, group: GroupId, origin: Origin) -> Result<(), HostError> {
         match self.release {
             1 => self.open_release::<1>(node, group, origin).await,
+            FAULTY => self.open_release::<FAULTY>(node, group, origin).await,
             _ => self.open_release::<2>(node, group, origin).await,
         }
     }

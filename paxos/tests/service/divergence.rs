@@ -12,6 +12,7 @@ use crate::{
     journal::Query,
     on_disk::{DEPENDS_ON_VERSION, Damage},
     oracle,
+    right_state::RightState,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -26,10 +27,18 @@ pub(crate) enum Divergence {
     NewInterpreter,
     /// The same while other faults occur.
     MixedInterpreters,
+    TwoWrong,
+    CopyVotes,
+    RightFallsBehind,
+    FaultyRelease,
+    WrongBeforeUpgrade,
+    Unreadable,
+    /// Needs a witness.
+    DamagedDuringRebuild,
 }
 
 impl Divergence {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Outvoted,
         Self::Recurring,
         Self::WithoutMajority,
@@ -37,6 +46,12 @@ impl Divergence {
         Self::FullDisk,
         Self::NewInterpreter,
         Self::MixedInterpreters,
+        Self::TwoWrong,
+        Self::CopyVotes,
+        Self::RightFallsBehind,
+        Self::FaultyRelease,
+        Self::WrongBeforeUpgrade,
+        Self::Unreadable,
     ];
 
     pub(crate) async fn run(self, cluster: &Arc<Cluster>, shard: GroupId) {
@@ -44,19 +59,40 @@ impl Divergence {
         let mut nodes: Vec<_> = cluster.locals(shard).into_keys().collect();
         fastrand::shuffle(&mut nodes);
         oracle::note(format_args!("the roles go to the nodes {nodes:?}"));
-        let shard = Shard { cluster, id: shard, nodes };
+        let shard = Shard { cluster, id: shard, nodes, right: RightState::of(cluster, shard).await };
+        tokio::select! {
+            () = shard.right.watch() => {}
+            () = Box::pin(self.inflict(&shard)) => {}
+        }
+        for group in cluster.shards.iter().flat_map(|shard| cluster.replicas(*shard)) {
+            let _ = group.dismiss_replaced_state().await;
+        }
+        restart_with_one_release(cluster).await;
+    }
+
+    async fn inflict(self, shard: &Shard<'_>) {
         match self {
             Self::Outvoted => shard.outvoted().await,
             Self::Recurring => shard.recurring().await,
             Self::WithoutMajority => shard.without_majority().await,
             Self::FullDisk => shard.full_disk().await,
-            Self::NewInterpreter | Self::MixedInterpreters if !cluster.is_on_disk => {}
+            Self::NewInterpreter
+            | Self::MixedInterpreters
+            | Self::WrongBeforeUpgrade
+            | Self::DamagedDuringRebuild
+                if !shard.cluster.is_on_disk => {}
             Self::NewInterpreter => shard.new_interpreter().await,
             Self::MixedInterpreters => shard.mixed_interpreters().await,
             Self::Damaged => shard.damaged().await,
+            Self::TwoWrong => shard.two_wrong().await,
+            Self::CopyVotes => shard.copy_votes().await,
+            Self::RightFallsBehind => shard.right_falls_behind().await,
+            Self::FaultyRelease => shard.faulty_release().await,
+            Self::WrongBeforeUpgrade => shard.wrong_before_upgrade().await,
+            Self::Unreadable => shard.unreadable().await,
+            Self::DamagedDuringRebuild => shard.damaged_during_rebuild().await,
         }
         shard.agreed().await;
-        restart_with_one_release(cluster).await;
     }
 }
 
@@ -79,34 +115,43 @@ pub(crate) fn check_no_false_alarm(cluster: &Cluster) {
 }
 
 async fn restart_with_one_release(cluster: &Cluster) {
+    start_one_release(cluster).await;
+    cluster.recover().await;
+}
+
+pub(crate) async fn start_one_release(cluster: &Cluster) {
     let release = cluster.releases.lock().unwrap()[&1];
     for node in cluster.nodes() {
         restart(cluster, node, release).await;
     }
-    cluster.recover().await;
 }
 
-struct Shard<'a> {
-    cluster: &'a Arc<Cluster>,
-    id: GroupId,
-    nodes: Vec<u64>,
+pub(crate) struct Shard<'a> {
+    pub(crate) cluster: &'a Arc<Cluster>,
+    pub(crate) id: GroupId,
+    pub(crate) nodes: Vec<u64>,
+    pub(crate) right: RightState<'a>,
 }
 
 impl Shard<'_> {
-    fn group(&self, node: u64) -> Option<Group> {
+    pub(crate) fn group(&self, node: u64) -> Option<Group> {
         self.cluster.groups(self.id).into_iter().find(|group| group.node().0 == node)
     }
 
-    async fn rotate(&self, node: u64, by: usize) -> Option<u64> {
+    pub(crate) async fn query(&self, node: u64, query: Query) -> Option<u64> {
         let read = Read::Stale { at_least: paxos::Slot::ZERO };
-        self.cluster.locals(self.id).get(&node)?.handle.query_with(read, &Query::Rotate(by)).await.ok()
+        self.cluster.locals(self.id).get(&node)?.handle.query_with(read, &query).await.ok()
     }
 
-    async fn write(&self) {
+    pub(crate) async fn rotate(&self, node: u64, by: usize) -> Option<u64> {
+        self.query(node, Query::Rotate(by)).await
+    }
+
+    pub(crate) async fn write(&self) {
         self.append(0).await;
     }
 
-    async fn append(&self, bytes: usize) {
+    pub(crate) async fn append(&self, bytes: usize) {
         let remote = self.cluster.remote(self.id).await;
         eventually("a call succeeds", async || remote.clone().append(bytes).await.ok()).await;
     }
@@ -124,7 +169,7 @@ impl Shard<'_> {
         eventually("the replicas agree", common).await
     }
 
-    fn damage(&self, node: u64, damage: Option<Damage>) -> Option<Damage> {
+    pub(crate) fn damage(&self, node: u64, damage: Option<Damage>) -> Option<Damage> {
         let database = self.cluster.hardware[&node].databases.lock().unwrap().get(&self.id)?.clone();
         std::mem::replace(&mut database.lock().unwrap().damage, damage)
     }
@@ -134,9 +179,10 @@ impl Shard<'_> {
         self.group(self.nodes[0]).unwrap().save_snapshot().await.unwrap();
         faults(self.cluster, self.id).await;
         if self.cluster.releases.lock().unwrap().values().collect::<BTreeSet<_>>().len() > 1 {
-            restart_with_one_release(self.cluster).await;
+            start_one_release(self.cluster).await;
         }
-        self.cluster.recover().await;
+        // A restart or a snapshot of a peer may have spoiled the evidence.
+        self.resolve().await;
     }
 
     async fn recurring(&self) {
@@ -177,6 +223,7 @@ impl Shard<'_> {
         }
         let second = self.group(self.nodes[1]).unwrap();
         assert_eq!(second.differences().await.unwrap().sets.len(), 3);
+        self.right.attend();
         second.adopt_state(NodeId(self.nodes[0])).await.unwrap();
         assert_eq!(self.agreed().await, chosen);
     }

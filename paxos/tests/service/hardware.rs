@@ -36,7 +36,7 @@ pub(crate) enum Speed {
 pub(crate) struct Hardware {
     /// The version with which a machine on disk is opened.
     pub(crate) interpreter: Mutex<u32>,
-    pub(crate) log: MemoryDisk,
+    pub(crate) log: Mutex<MemoryDisk>,
     pub(crate) snapshots: MemorySnapshots,
     pub(crate) databases: Mutex<BTreeMap<GroupId, Arc<Mutex<Database>>>>,
     /// How many milliseconds the wall clock is ahead.

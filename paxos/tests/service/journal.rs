@@ -7,11 +7,16 @@ use std::{
 };
 
 use paxos::{service, typed::TypedStateMachine};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use crate::{SECOND, oracle};
 
 pub(crate) const TTL: Duration = Duration::from_secs(6);
+/// The release that is like release 2, except for an `Append` with a text of the length [`TRIGGERS_BUG`].
+pub(crate) const FAULTY: u32 = 3;
+pub(crate) const TRIGGERS_BUG: usize = 78;
+/// A ring that starts with this cannot be read back.
+const CORRUPT: u64 = 1 << 62;
 
 /// Release 2 adds `Purge` to the timer without asking for the active version, so it hides the other deadlines.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -27,7 +32,13 @@ pub(crate) struct Journal<const RELEASE: u32> {
     /// Its order differs between correct replicas.
     residues: HashSet<u64>,
     /// No command reads it, so the oracle accepts a replica in which it is wrong.
+    #[serde(deserialize_with = "read_ring")]
     pub(crate) ring: RefCell<Vec<u64>>,
+}
+
+fn read_ring<'de, D: Deserializer<'de>>(from: D) -> Result<RefCell<Vec<u64>>, D::Error> {
+    let ring = Vec::deserialize(from)?;
+    if ring.contains(&CORRUPT) { Err(D::Error::custom("an invalid ring")) } else { Ok(ring.into()) }
 }
 
 /// A handle, and the number of a call in the order of submission.
@@ -58,6 +69,8 @@ pub(crate) enum Query {
     Uptime,
     /// Rotates the ring of one replica, and returns its first element.
     Rotate(usize),
+    /// Makes the state of one replica invalid.
+    Corrupt,
 }
 
 impl<const RELEASE: u32> Journal<RELEASE> {
@@ -83,7 +96,7 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
     type Query = Query;
     type Answer = u64;
 
-    const VERSION: u32 = RELEASE;
+    const VERSION: u32 = if RELEASE == FAULTY { 2 } else { RELEASE };
     const FEED_BYTES: usize = 16 << 10;
 
     fn version_of(command: &Command) -> u32 {
@@ -100,6 +113,9 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
             oracle::violation(format!("{command:?} is executed although it is not due"));
         }
         oracle::executed(self.shard, self.executed, &command);
+        if RELEASE == FAULTY && matches!(&command, Command::Append(_, text) if text.len() == TRIGGERS_BUG) {
+            self.ring.get_mut()[0] += 1;
+        }
         match command {
             Command::Append(..) => _ = self.seal_at.get_or_insert(now + SECOND / 2),
             Command::Renew => {
@@ -131,6 +147,7 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
                 self.ring.borrow_mut().rotate_left(by);
                 self.ring.borrow()[0]
             }
+            Query::Corrupt => std::mem::replace(&mut self.ring.borrow_mut()[0], CORRUPT),
             Query::Sealed => self.sealed,
             Query::Uptime => self.uptime_ms,
         }

@@ -7,7 +7,8 @@
 //! | `hardware`, `cluster` | disks, links and nodes |
 //! | `clients` | calls, watches and feeds, which are dropped and interrupted at random |
 //! | `oracle` | what the replicas have executed, and what the calls have returned |
-//! | `faults`, `divergence`, `episodes` | the faults, each with the promise that must hold under it |
+//! | `right_state` | which replicas have the right state |
+//! | `faults`, `divergence`, `disputes`, `episodes` | the faults, each with the promise that must hold under it |
 //!
 //! A seed chooses the kind of state, sharding and the settings. It gives the same run each time under `.ci/test`, which can
 //! seed tokio. `PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_episodes` searches further seeds, and a failure
@@ -15,6 +16,7 @@
 
 mod clients;
 mod cluster;
+mod disputes;
 mod divergence;
 mod episodes;
 mod faults;
@@ -22,6 +24,7 @@ mod hardware;
 mod journal;
 mod on_disk;
 mod oracle;
+mod right_state;
 
 use std::{thread, time::Duration};
 
@@ -29,7 +32,7 @@ use paxos_testkit::search;
 use tokio::time::timeout;
 
 use self::{
-    cluster::Cluster,
+    cluster::{Cluster, Shape},
     divergence::Divergence,
     episodes::{DuringStep, Episode},
 };
@@ -38,8 +41,13 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// Returns a hash of what was executed and when. Each run has a new thread, because the oracle is thread-local.
+/// Returns a hash of what was executed and when.
 fn run(seed: u64, episodes: Vec<Episode>) -> u64 {
+    run_in(Shape::of(seed), seed, episodes)
+}
+
+/// Each run has a new thread, because the oracle is thread-local.
+fn run_in(shape: Shape, seed: u64, episodes: Vec<Episode>) -> u64 {
     #[cfg(paxos_planted)]
     paxos::planted::plant_by_environment();
     let simulate = move || {
@@ -56,7 +64,7 @@ fn run(seed: u64, episodes: Vec<Episode>) -> u64 {
         #[cfg(tokio_unstable)]
         runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
         runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
-            let cluster = Cluster::start(seed).await;
+            let cluster = Cluster::start(shape, seed).await;
             for episode in episodes {
                 oracle::note(format_args!("{episode:?}"));
                 timeout(60 * MINUTE, Box::pin(episode.run(&cluster))).await.expect("the episode ends");
@@ -230,4 +238,68 @@ fn a_change_of_the_interpreter_keeps_every_result() {
 #[ignore = "slow"]
 fn a_change_of_the_interpreter_survives_other_faults() {
     search_with(&[Episode::WrongState(Divergence::MixedInterpreters)]);
+}
+
+/// With a short log, so that replicas copy each other.
+fn search_dispute(kind: Divergence) {
+    for seed in search::seeds(0..4) {
+        run_in(Shape { has_short_log: Some(true), ..Shape::of(seed) }, seed, vec![Episode::WrongState(kind)]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_right_state_survives_faults_on_two_replicas() {
+    search_dispute(Divergence::TwoWrong);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_copy_of_a_disputed_state_is_no_evidence() {
+    search_dispute(Divergence::CopyVotes);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_disputed_state_is_set_aside_before_it_catches_up() {
+    search_dispute(Divergence::RightFallsBehind);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_right_state_survives_a_faulty_release_and_its_rollback() {
+    search_dispute(Divergence::FaultyRelease);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_change_of_the_interpreter_does_not_spread_a_wrong_state() {
+    search_dispute(Divergence::WrongBeforeUpgrade);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_state_that_cannot_be_read_back_is_repaired() {
+    search_dispute(Divergence::Unreadable);
+}
+
+#[test]
+#[ignore = "slow"]
+fn two_replicas_and_a_witness_keep_a_leader_and_the_right_state() {
+    for seed in search::seeds(0..2) {
+        let shape =
+            Shape { has_witness: true, is_sharded: false, has_short_log: Some(true), ..Shape::of(seed) };
+        let kinds =
+            [Divergence::DamagedDuringRebuild, Divergence::RightFallsBehind, Divergence::FaultyRelease];
+        run_in(shape, seed, kinds.map(Episode::WrongState).into());
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn random_disputes_never_lose_the_right_state() {
+    for seed in search::seeds(4..6) {
+        let mut random = fastrand::Rng::with_seed(!seed);
+        run(seed, (0..3).map(|_| Episode::WrongState(random.choice(Divergence::ALL).unwrap())).collect());
+    }
 }

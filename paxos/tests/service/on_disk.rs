@@ -9,9 +9,11 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    Chosen, MachineError, Persistent, Provenance, QueryError, Slot, SnapshotSource, StateMachine,
+    Chosen, DigestSource, MachineError, Persistent, Provenance, QueryError, Slot, SnapshotSource,
+    StateMachine,
+    comparison::Contents,
     interpreter::Interpreter,
-    typed::{self, Dispatcher, Service, TypedStateMachine},
+    typed::{self, Dispatcher, Service, Typed, TypedStateMachine},
 };
 
 use crate::journal::{Command, Journal, Query};
@@ -29,11 +31,24 @@ pub(crate) struct Database {
     pub(crate) is_full: bool,
 }
 
+impl Database {
+    pub(crate) fn rotate_ring(&mut self) {
+        let mut state: (Journal<2>, Vec<u8>) = ciborium::from_reader(&*self.state).unwrap();
+        state.0.ring.get_mut().rotate_left(1);
+        self.state.clear();
+        ciborium::into_writer(&state, &mut self.state).unwrap();
+    }
+}
+
 /// How a damaged database is noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
     ByScrub,
     ByCommand,
+    /// Only a snapshot reads the page.
+    BySnapshot,
+    /// A snapshot has failed.
+    Noticed,
 }
 
 pub(crate) struct OnDisk<const RELEASE: u32> {
@@ -98,7 +113,7 @@ impl<const RELEASE: u32> Service for OnDisk<RELEASE> {
     type Query = Query;
     type Answer = u64;
 
-    const VERSION: u32 = RELEASE;
+    const VERSION: u32 = <Journal<RELEASE> as Service>::VERSION;
     const FEED_BYTES: usize = <Journal<RELEASE> as Service>::FEED_BYTES;
 
     fn version_of(command: &Command) -> u32 {
@@ -134,8 +149,13 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        if self.database.lock().unwrap().is_full {
+        let mut database = self.database.lock().unwrap();
+        if database.is_full {
             return Err(MachineError::new("the disk is full"));
+        }
+        if let Some(damage @ (Damage::BySnapshot | Damage::Noticed)) = &mut database.damage {
+            *damage = Damage::Noticed;
+            return Err(MachineError::damaged("a bad page"));
         }
         Ok(Box::new(Frozen(self.encode())))
     }
@@ -149,7 +169,20 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
     }
 
     fn digest(&self) -> Option<u64> {
-        Some(typed::digest(&self.journal)? ^ self.journal.ring.borrow()[0])
+        typed::digest(&self.journal)
+    }
+
+    /// Only a replica of the same release sees the order of the ring, as with the scan of a database.
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        Typed::new(self.journal.clone()).freeze_digest()
+    }
+
+    fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
+        Typed::new(self.journal.clone()).freeze_contents()
+    }
+
+    fn digest_is_stable(&self) -> bool {
+        true
     }
 
     fn interpreter(&self) -> Option<Interpreter> {
@@ -157,7 +190,7 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
     }
 
     fn health(&self) -> Result<(), MachineError> {
-        self.notice(Damage::ByScrub)
+        self.notice(Damage::ByScrub).and(self.notice(Damage::Noticed))
     }
 
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {

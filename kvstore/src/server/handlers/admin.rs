@@ -96,6 +96,7 @@ const MEMBER: &[Subcommand] = &[
     Subcommand::new("adopt", -3, "<id>", "Replace this node's data by that of another").admin(),
     Subcommand::new("demote", -3, "<id>", "Make a voter a learner").admin(),
     Subcommand::new("diff", -2, "", "Return where the members' data differs").admin(),
+    Subcommand::new("dismiss", -3, "<id>", "End this node's report that its data was replaced").admin(),
     Subcommand::new("enrol", -5, "<id> <host:port> <cluster>", "Like ADD, but reject a removed node").admin(),
     Subcommand::new("list", -2, "", "Return the members").admin(),
     Subcommand::new("maintenance", 4, "<id> <ms>", "Record on this node that a node is in maintenance")
@@ -152,6 +153,9 @@ async fn member(cx: &mut Context<'_>) -> HandlerResult {
     let node = node_id(cx.args.get(2))?;
     if cx.subcommand == "adopt" {
         return execute(cx, Action::Adopt { donor: node }, 3).await;
+    }
+    if cx.subcommand == "dismiss" {
+        return execute(cx, Action::Dismiss { node }, 3).await;
     }
     if cx.subcommand == "maintenance" {
         let millis =

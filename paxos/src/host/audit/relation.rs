@@ -5,7 +5,7 @@ use crate::wire::audit::Report;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
     Equal,
-    /// The digests differ, as they do while an upgrade adds a field.
+    /// The digests differ, but the other release may only serialize the same state differently.
     OtherRelease,
     /// The digests differ, and one node is too old to name its release.
     Suspect,
@@ -21,7 +21,7 @@ impl Relation {
         }
         match one.strict.and(other.strict) {
             _ if is_equal => Self::Equal,
-            _ if one.is_stable && other.is_stable => Self::Diverged,
+            _ if one.is_stable() && other.is_stable() => Self::Diverged,
             Some(_) => Self::OtherRelease,
             None => Self::Suspect,
         }
@@ -54,6 +54,7 @@ mod tests {
                     is_stable,
                     cost: core::time::Duration::ZERO,
                     strict: Some(Strict { release: 0, digest: 0 }),
+                    basis: None,
                 };
                 Relation::of(
                     &own,

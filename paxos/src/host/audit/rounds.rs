@@ -9,10 +9,11 @@ use std::{
 use super::{
     relation::{Relation, is_same_release},
     scans::Scans,
+    vote::{History, Reports, Tally, Vote},
 };
 use crate::{
     host::status::DigestComparison,
-    types::{MAX_MEMBERS, Member, Membership, NodeId, Slot, StorageId, Time},
+    types::{MAX_MEMBERS, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{Report, Round},
 };
 
@@ -26,24 +27,19 @@ const COST_FACTOR: u32 = 200;
 const MAX_BACKOFF: Duration = Duration::from_mins(1);
 /// How many rounds are remembered, for replicas that lag.
 pub(super) const MAX_ROUNDS: usize = 8;
-/// A difference from another release raises an alarm once it has lasted longer than any upgrade should.
-const MAX_UPGRADE: Duration = Duration::from_hours(24);
+/// Replaces [`COST_FACTOR`] while the replicas have different releases, so that a faulty rollout shows early.
+const ROLLOUT_COST_FACTOR: u32 = 10;
 
 pub(super) struct Verdict {
     pub(super) comparison: DigestComparison,
-    pub(super) outvoted: Option<Outvoted>,
+    pub(super) vote: Vote,
+    /// Whether a peer differs and no majority confirms this state. `None` if more reports are needed.
+    pub(super) is_unconfirmed: Option<bool>,
     /// Whether a peer could compare a scan.
     pub(super) has_same_release: bool,
+    /// Whether one with another release differs.
+    pub(super) do_releases_differ: bool,
 }
-
-/// A quorum agrees on a state from which this replica's has diverged.
-pub(in crate::host) struct Outvoted {
-    pub(in crate::host) slot: Slot,
-    pub(in crate::host) by: Vec<NodeId>,
-    pub(in crate::host) is_stable: bool,
-}
-
-type Reports = BTreeMap<NodeId, (StorageId, Report)>;
 
 pub(super) struct Rounds {
     own: NodeId,
@@ -59,8 +55,7 @@ pub(super) struct Rounds {
     differing: BTreeMap<NodeId, bool>,
     /// Likewise for [`DigestComparison::is_disputed`].
     disputed: Option<bool>,
-    /// Since when each peer has been [another release](Relation::OtherRelease).
-    upgrading: BTreeMap<NodeId, Time>,
+    pub(super) history: History,
     pub(super) scans: Scans,
     /// When this replica next requests a round; `None` once it is verified.
     request_at: Option<Time>,
@@ -76,7 +71,7 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    pub(super) const fn new(own: NodeId, now: Time) -> Self {
+    pub(super) const fn new(own: NodeId, history: History, now: Time) -> Self {
         Self {
             own,
             leader: None,
@@ -85,11 +80,12 @@ impl Rounds {
             reported: BTreeMap::new(),
             differing: BTreeMap::new(),
             disputed: None,
-            upgrading: BTreeMap::new(),
+            history,
             scans: Scans::NONE,
             request_at: Some(now.plus(MIN_PAUSE)),
             backoff: MIN_PAUSE,
-            is_urgent: false,
+            // The process may have a new release. One digest costs less than the start has.
+            is_urgent: true,
             requested_for: None,
             has_advanced: false,
             earliest: now,
@@ -158,8 +154,13 @@ impl Rounds {
         })
     }
 
-    /// The state was replaced, so it must be verified again.
-    pub(super) const fn reverify(&mut self, now: Time) {
+    /// Until the next agreement, this replica's vote cannot repair a peer.
+    pub(super) const fn reverify_urgently(&mut self, now: Time) {
+        self.reverify(now);
+        self.is_urgent = true;
+    }
+
+    const fn reverify(&mut self, now: Time) {
         self.request_at = Some(now.plus(MIN_PAUSE));
         self.backoff = MIN_PAUSE;
     }
@@ -236,7 +237,6 @@ impl Rounds {
         let is_member = |node: &NodeId| members.member(*node).is_some();
         self.reported.retain(|node, _| is_member(node));
         self.differing.retain(|node, _| is_member(node));
-        self.upgrading.retain(|node, _| is_member(node));
         if !is_member(&from) {
             return Vec::new();
         }
@@ -263,16 +263,7 @@ impl Rounds {
         let mut mismatches = Vec::new();
         let is_newly_compared = |peer: NodeId| peer != self.own && (from == self.own || from == peer);
         for (peer, (_, theirs)) in reports.iter().filter(|(peer, _)| is_newly_compared(**peer)) {
-            let differs = match Relation::of(own, theirs) {
-                Relation::OtherRelease => {
-                    now.since(*self.upgrading.entry(*peer).or_insert(now)) >= MAX_UPGRADE
-                }
-                relation => {
-                    self.upgrading.remove(peer);
-                    relation != Relation::Equal
-                }
-            };
-            if differs {
+            if Relation::of(own, theirs) != Relation::Equal {
                 self.differing.insert(*peer, round.is_full());
                 mismatches.push(*peer);
             } else if round.is_full() || self.differing.get(peer) == Some(&false) {
@@ -291,11 +282,7 @@ impl Rounds {
     pub(super) fn evaluate(&mut self, now: Time, round: Round, members: &Membership) -> Option<Verdict> {
         let reports = self.reports(round).filter(|reports| reports.len() > 1)?;
         let (_, own) = *reports.get(&self.own)?;
-        let quorum = |holds: &dyn Fn(&Report) -> bool| {
-            members.is_quorum(|voter: &Member| {
-                reports.get(&voter.node).is_some_and(|(disk, report)| voter.admits(*disk) && holds(report))
-            })
-        };
+        let tally = Tally { own: &own, reports, members };
         let nodes = |holds: &dyn Fn(&Report) -> bool| -> Vec<NodeId> {
             reports
                 .iter()
@@ -305,23 +292,28 @@ impl Rounds {
         };
         let relation = |report: &Report| Relation::of(&own, report);
         let mut all = reports.values().map(|(_, report)| report);
-        let outvoted = all.clone().filter(|right| relation(right) == Relation::Diverged).find_map(|right| {
-            let agrees = |report: &Report| {
-                relation(report) == Relation::Diverged && Relation::of(right, report) == Relation::Equal
-            };
-            quorum(&agrees).then(|| Outvoted {
-                slot: round.slot,
-                by: nodes(&agrees),
-                is_stable: own.is_stable,
-            })
-        });
-        let is_decided = all.any(|right| quorum(&|report| Relation::of(right, report) == Relation::Equal));
+        let slowest = all.clone().map(|report| report.cost).max().unwrap_or_default();
+        let is_decided =
+            all.any(|right| tally.is_quorum(|report| Relation::of(right, report) == Relation::Equal));
+        let vote = tally.vote();
+        // Another release compares less, so it may not see the difference.
+        let is_cleared =
+            tally.is_quorum(|report| is_same_release(&own, report) && relation(report) == Relation::Equal);
+        let is_agreement = tally.is_agreement();
         let has_diverged = !nodes(&|report| relation(report) == Relation::Diverged).is_empty();
-        let is_confirmed = quorum(&|report| relation(report) == Relation::Equal);
+        let is_confirmed = vote == Vote::Confirmed;
         let has_same_release = !nodes(&|report| is_same_release(&own, report)).is_empty();
+        let other_releases = nodes(&|report| !is_same_release(&own, report));
         let equal = nodes(&|report| relation(report) == Relation::Equal);
         let mut different = nodes(&|report| relation(report) != Relation::Equal);
         different.retain(|peer| self.differing.contains_key(peer));
+        if is_agreement {
+            self.history.note_agreement(round.is_full());
+        }
+        if !other_releases.is_empty() && !round.is_full() {
+            let pause = slowest.saturating_mul(ROLLOUT_COST_FACTOR).max(INTERVAL);
+            self.affordable_at = self.affordable_at.min(now.plus(pause));
+        }
         if has_diverged && !is_confirmed {
             self.disputed = Some(round.is_full());
         } else if self.differing.is_empty()
@@ -336,6 +328,9 @@ impl Rounds {
             // round, since an idle group would not start one by itself.
             self.reverify(now);
         }
+        let is_unconfirmed = self.disputed.is_some() || (!is_confirmed && !different.is_empty());
+        let is_unconfirmed = (is_unconfirmed || is_cleared).then_some(is_unconfirmed);
+        let do_releases_differ = other_releases.iter().any(|peer| different.contains(peer));
         let comparison = DigestComparison {
             slot: round.slot,
             digest: own.digest,
@@ -343,13 +338,14 @@ impl Rounds {
             different,
             is_disputed: self.disputed.is_some(),
         };
-        Some(Verdict { comparison, outvoted, has_same_release })
+        Some(Verdict { comparison, vote, is_unconfirmed, has_same_release, do_releases_differ })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{types::Member, wire::audit::Strict};
 
     const ROUND: Round = Round { slot: Slot(9), nonce: 0 };
 
@@ -362,38 +358,34 @@ mod tests {
         Membership::new([1, 2, 3].map(voter))
     }
 
-    /// Whether node 1 is outvoted by these reports, each of the form `(node, disk, digest, is_stable)`.
-    fn is_outvoted(reports: &[(u64, u64, u64, bool)]) -> bool {
-        let mut audit = Rounds::new(NodeId(1), at(0));
-        for &(node, disk, digest, is_stable) in reports {
-            let report = Report { digest, is_stable, cost: Duration::ZERO, strict: None };
-            audit.on_report(at(0), ROUND, (NodeId(node), StorageId(disk)), report, &voters());
-        }
-        audit.evaluate(at(0), ROUND, &voters()).unwrap().outvoted.is_some()
+    fn report(digest: u64, release: u64, seconds: u64) -> Report {
+        let strict = Some(Strict { release, digest });
+        Report { digest, is_stable: false, cost: Duration::from_secs(seconds), strict, basis: None }
+    }
+
+    fn leader() -> Rounds {
+        let mut audit = Rounds::new(NodeId(1), History::default(), at(0));
+        audit.set_leader(Some(NodeId(1)));
+        audit.on_start(at(0), ROUND, ROUND.slot);
+        audit
     }
 
     #[test]
-    fn only_a_quorum_of_admitted_voters_with_stable_digests_outvotes_a_replica() {
-        let own = (1, 1, 7, true);
-        let second = (2, 1, 8, true);
-        assert!(is_outvoted(&[own, second, (3, 1, 8, true)]));
-        assert!(!is_outvoted(&[own, second]), "the third voter is silent");
-        assert!(!is_outvoted(&[own, second, second]), "a duplicate counts once");
-        assert!(!is_outvoted(&[own, second, (3, 1, 7, true)]), "it is in the majority");
-        assert!(!is_outvoted(&[own, second, (3, 1, 9, true)]), "there is no majority");
-        assert!(!is_outvoted(&[own, second, (3, 2, 8, true)]), "the third disk is not admitted");
-        assert!(!is_outvoted(&[own, second, (4, 1, 8, true)]), "node 4 is not a member");
-        assert!(!is_outvoted(&[own, second, (3, 1, 8, false)]), "a peer's digest is not stable");
-        assert!(!is_outvoted(&[(1, 1, 7, false), second, (3, 1, 8, true)]), "its own is not stable");
+    fn another_release_is_compared_within_a_minute_and_its_difference_counts_at_once() {
+        let mut audit = leader();
+        for (node, report) in [(1, report(7, 1, 5)), (2, report(8, 2, 5))] {
+            audit.on_report(at(5), ROUND, (NodeId(node), StorageId(1)), report, &voters());
+        }
+        let verdict = audit.evaluate(at(5), ROUND, &voters()).unwrap();
+        assert!(verdict.do_releases_differ && verdict.comparison.different == [NodeId(2)]);
+        audit.on_entry(Slot(10));
+        assert_eq!(audit.start_at(), Some(at(55)));
     }
 
     #[test]
     fn the_slowest_digest_sets_the_pause_for_all_but_new_members() {
-        let mut audit = Rounds::new(NodeId(1), at(0));
-        audit.set_leader(Some(NodeId(1)));
-        audit.on_start(at(0), ROUND, ROUND.slot);
-        let slow = Report { digest: 7, is_stable: true, cost: Duration::from_secs(5), strict: None };
-        audit.on_report(at(5), ROUND, (NodeId(2), StorageId(1)), slow, &voters());
+        let mut audit = leader();
+        audit.on_report(at(5), ROUND, (NodeId(2), StorageId(1)), report(7, 1, 5), &voters());
         assert_eq!(audit.start_at(), None, "an idle group starts no round");
         audit.on_entry(Slot(10));
         audit.on_request(at(6), NodeId(2), StorageId(1), false);

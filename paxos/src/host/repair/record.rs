@@ -1,6 +1,7 @@
-//! Remembers through a restart that the state is wrong.
+//! Remembers through a restart that the state is wrong or disputed, and that a vote has replaced one.
 
 use std::{
+    format,
     string::String,
     sync::{Arc, Mutex},
     vec::Vec,
@@ -17,54 +18,224 @@ use crate::{
         store,
     },
     recovery::poison::{decode, encode},
-    snapshot::Metadata,
+    snapshot::{Metadata, SnapshotStore},
     support::unwind::lock,
-    types::NodeId,
+    types::{GroupId, NodeId, Slot},
 };
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Saved {
+    /// The whole record of release 0.2.5, which ignores a record without these fields.
+    #[serde(flatten)]
+    pub(super) finding: Option<Finding>,
+    pub(super) suspension: Option<Suspension>,
+    pub(super) is_disputed: bool,
+    pub(super) replaced: Option<Replaced>,
+}
+
+/// Why the state is to be replaced.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Finding {
     pub(super) why: String,
     /// The peers whose state is known to be right. If empty, that of any healthy peer will do.
     pub(super) donors: Vec<NodeId>,
     pub(super) is_set_aside: bool,
+    /// `None` from release 0.2.5, for which any majority was proof.
+    #[serde(default)]
+    pub(super) ground: Option<Ground>,
+    #[serde(default)]
+    pub(super) copy: Option<Aside>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::host) enum Ground {
+    /// The replica has found that itself, or its results were never served.
+    Defect,
+    /// The state may have had results that no other has, so its replacement is reported.
+    Difference,
+    /// An operator has chosen another state. A failure or a restart ends the case.
+    Choice,
+}
+
+/// A state that was set aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Aside {
+    pub(super) slot: Slot,
+    /// It is in the store's [second place](SnapshotStore::set_aside_again).
+    pub(super) is_second: bool,
+}
+
+/// Why the state is withheld without proof that it is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Suspension {
+    pub(super) why: String,
+    /// Only a full round has shown the difference, so only such a round can end it.
+    pub(super) needs_full: bool,
+}
+
+/// The replacements that no operator has dismissed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Replaced {
+    /// The cause of the first one.
+    why: String,
+    count: u64,
+    /// The slots of the copies in the store's two places.
+    first: Option<Slot>,
+    second: Option<Slot>,
+}
+
+impl Replaced {
+    pub(super) fn add(&mut self, finding: &Finding) {
+        if self.count == 0 {
+            self.why.clone_from(&finding.why);
+        }
+        self.count = self.count.saturating_add(1);
+        match finding.copy {
+            Some(Aside { slot, is_second: false }) => self.first = Some(slot),
+            Some(Aside { slot, is_second: true }) => self.second = Some(slot),
+            None => {}
+        }
+    }
+
+    pub(super) const fn protects_first_copy(&self) -> bool {
+        self.first.is_some()
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let copies = [(self.first, "replaced"), (self.second, "replaced-again")];
+        let copies: Vec<_> = copies
+            .iter()
+            .filter_map(|(slot, name)| Some(format!("that of slot {} as '{name}'", (*slot)?)))
+            .collect();
+        let kept = match copies.len() as u64 {
+            0 => "no copy could be kept".into(),
+            kept if kept < self.count => format!("of its states, it keeps only {}", copies.join(" and ")),
+            _ => format!("of its states, it keeps {}", copies.join(" and ")),
+        };
+        let times = if self.count > 1 { format!(" {} times, first", self.count) } else { String::new() };
+        format!("had its state replaced by a peer's{times} because {}; {kept}", self.why)
+    }
+}
+
+impl Saved {
+    /// May block. Without a record, the first comparison finds the fault again.
+    fn read(store: &dyn SnapshotStore, group: GroupId) -> Option<Self> {
+        let records = store.metadata()?;
+        Self::decode(&store::call(|| records.read_metadata(group, Metadata::Repair)).ok()??)
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut saved: Self = decode(bytes)?;
+        if let Some(Finding { why, .. }) = saved.finding.take_if(|finding| finding.ground.is_none()) {
+            saved.suspension = Some(Suspension { why, needs_full: false });
+            saved.is_disputed = true;
+        }
+        Some(saved)
+    }
 }
 
 pub(crate) struct RepairRecord {
     metadata: Arc<GroupMetadata>,
-    /// What an earlier incarnation saved, until the host takes it.
-    pub(super) restored: Option<Finding>,
+    /// What was last saved, perhaps by an earlier incarnation.
+    pub(super) saved: Saved,
+    progress: Arc<Mutex<Progress>>,
+}
+
+#[derive(Default)]
+struct Progress {
     /// While this is set, a job that will save it is pending.
-    unsaved: Arc<Mutex<Option<Vec<u8>>>>,
+    unsaved: Option<Vec<u8>>,
+    is_writing: bool,
+    has_failed: bool,
 }
 
 impl RepairRecord {
-    /// Reads the group's record, which may block. Without one, the first comparison finds the fault again.
+    /// Reads the group's record, which may block.
     pub(crate) fn open(metadata: Arc<GroupMetadata>) -> Self {
-        let opened = metadata.lock().store();
-        let records = opened.as_deref().and_then(|store| store.metadata());
-        let bytes =
-            records.and_then(|it| store::call(|| it.read_metadata(metadata.group, Metadata::Repair)).ok()?);
-        Self { restored: bytes.and_then(|bytes| decode(&bytes)?), metadata, unsaved: Arc::default() }
+        let saved = metadata.lock().store().and_then(|store| Saved::read(&*store, metadata.group));
+        Self { saved: saved.unwrap_or_default(), metadata, progress: Arc::default() }
     }
 
-    pub(super) fn is_durable(&self) -> bool {
+    pub(super) fn has_store(&self) -> bool {
         self.metadata.has_store()
     }
 
-    pub(super) fn save<I: Io>(&self, cx: &mut Context<'_, I>, finding: Option<&Finding>) {
-        if lock(&self.unsaved).replace(encode(&finding)).is_some() {
+    pub(super) fn has_failed(&self) -> bool {
+        lock(&self.progress).has_failed
+    }
+
+    /// Whether the last [`save`](Self::save) is durable.
+    pub(super) fn is_current(&self) -> bool {
+        let progress = lock(&self.progress);
+        progress.unsaved.is_none() && !progress.is_writing && !progress.has_failed
+    }
+
+    pub(super) fn save<I: Io>(&mut self, cx: &mut Context<'_, I>, saved: Saved) {
+        if self.saved == saved && !self.has_failed() {
+            return;
+        }
+        self.saved = saved;
+        if lock(&self.progress).unsaved.replace(encode(&self.saved)).is_some() {
             return;
         }
         let metadata = self.metadata.clone();
-        let unsaved = self.unsaved.clone();
+        let shared = self.progress.clone();
         cx.io.spawn(Job::new(JobKind::SaveRepair, move |_| {
             // Locked first, so that an older record never overwrites a newer one.
             let locked = metadata.lock();
-            let Some(bytes) = lock(&unsaved).take() else { return };
-            if let Err(error) = locked.write(Metadata::Repair, &bytes) {
+            let mut progress = lock(&shared);
+            let Some(bytes) = progress.unsaved.take() else { return };
+            progress.is_writing = true;
+            drop(progress);
+            let written = locked.write(Metadata::Repair, &bytes);
+            if let Err(error) = &written {
                 tracing::warn!(group = %metadata.group, %error, "cannot record whether the state awaits a repair");
             }
+            let mut progress = lock(&shared);
+            progress.is_writing = false;
+            progress.has_failed = written.is_err();
         }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::vec;
+
+    use super::*;
+
+    /// What release 0.2.5 stores, within an `Option`.
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Released {
+        why: String,
+        donors: Vec<NodeId>,
+        is_set_aside: bool,
+    }
+
+    fn released() -> Released {
+        Released { why: "it differed".into(), donors: vec![NodeId(2)], is_set_aside: true }
+    }
+
+    #[test]
+    fn a_finding_of_the_last_release_withholds_the_state_but_proves_nothing() {
+        let saved = Saved::decode(&encode(&Some(released()))).unwrap();
+        assert_eq!((saved.finding, saved.suspension.unwrap().why), (None, "it differed".into()));
+        assert_eq!(Saved::decode(&encode(&None::<Released>)).unwrap_or_default(), Saved::default());
+    }
+
+    #[test]
+    fn the_last_release_replaces_only_a_state_that_this_one_would() {
+        let Released { why, donors, is_set_aside } = released();
+        let copy = Some(Aside { slot: Slot(7), is_second: true });
+        let finding = Finding { why, donors, is_set_aside, ground: Some(Ground::Difference), copy };
+        let suspension = Some(Suspension { why: "it differs".into(), needs_full: true });
+        let proved =
+            Saved { finding: Some(finding), replaced: Some(Replaced::default()), ..Saved::default() };
+        let suspended = Saved { suspension, is_disputed: true, ..Saved::default() };
+        for (saved, expected) in [(proved, Some(released())), (suspended, None)] {
+            assert_eq!(decode::<Option<Released>>(&encode(&saved)).flatten(), expected);
+            assert_eq!(Saved::decode(&encode(&saved)), Some(saved));
+        }
     }
 }

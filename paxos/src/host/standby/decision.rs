@@ -43,6 +43,8 @@ pub(super) struct Situation<'a> {
     /// How long the group has been without a replica that serves.
     pub(super) waited: Duration,
     pub(super) was_replaced: bool,
+    /// The state differed from a peer's before the standby.
+    pub(super) is_disputed: bool,
 }
 
 impl Situation<'_> {
@@ -87,13 +89,12 @@ impl Situation<'_> {
         let own = self.interpreter;
         // A leader of release 0.2.4 starts no full round.
         let is_final = |it: &Match| it.round.is_full() || !it.is_same_release || self.is_leader_silent();
-        match self.matches.iter().find(|it| it.is_equal) {
-            None if self.matches.is_empty() => Decision::CompareContents,
-            Some(equal) if !is_final(equal) => Decision::CompareContents,
-            Some(equal) if equal.proves(own) => {
-                Decision::Propose(Command::Confirm { compared: equal.round.slot, term, token: own.token })
-            }
-            _ => self.replace(),
+        if let Some(it) = self.matches.iter().find(|it| it.proves(own) || self.is_disputed) {
+            Decision::Propose(Command::Confirm { compared: it.round.slot, term, token: own.token })
+        } else if self.matches.is_empty() || self.matches.iter().any(|it| it.is_equal && !is_final(it)) {
+            Decision::CompareContents
+        } else {
+            self.replace()
         }
     }
 
@@ -109,7 +110,11 @@ impl Situation<'_> {
         } else if is_equal && is_due {
             // Nobody serves after this slot, so the takeover can compare the final results of the old version.
             Decision::Propose(Command::Switch { after: own.record.term, version: own.version, token: None })
-        } else if !is_equal && !self.was_replaced && (is_due || own.record.has_hidden_changes) {
+        } else if !is_equal
+            && !self.was_replaced
+            && !self.is_disputed
+            && (is_due || own.record.has_hidden_changes)
+        {
             self.replace()
         } else {
             Decision::AwaitUpgrade

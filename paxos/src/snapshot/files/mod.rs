@@ -344,9 +344,24 @@ impl FileSnapshots {
         *stored = None;
         Ok(Received::Whole(Box::new(header)))
     }
+
+    fn set_aside_as(
+        &self,
+        name: &str,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        self.check_poison()?;
+        let files = self.files(header.group);
+        self.make(&files)?;
+        // No snapshot has this slot, and a start removes the file like any unfinished one.
+        let path = files.path(Name::saving(Slot::ZERO));
+        self.replace_file(&files, &path, name, header, source).inspect_err(|_| _ = self.disk.remove(&path))
+    }
 }
 
 const ASIDE: &str = "replaced";
+const SECOND_ASIDE: &str = "replaced-again";
 
 impl SnapshotStore for FileSnapshots {
     fn newest(&self, group: GroupId) -> Result<Found, SnapshotError> {
@@ -443,12 +458,15 @@ impl SnapshotStore for FileSnapshots {
         header: &SnapshotHeader,
         source: Box<dyn SnapshotSource>,
     ) -> Result<(), SnapshotError> {
-        self.check_poison()?;
-        let files = self.files(header.group);
-        self.make(&files)?;
-        // No snapshot has this slot, and a start removes the file like any unfinished one.
-        let path = files.path(Name::saving(Slot::ZERO));
-        self.replace_file(&files, &path, ASIDE, header, source).inspect_err(|_| _ = self.disk.remove(&path))
+        self.set_aside_as(ASIDE, header, source)
+    }
+
+    fn set_aside_again(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        self.set_aside_as(SECOND_ASIDE, header, source)
     }
 
     fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn Read + Send>)>, SnapshotError> {

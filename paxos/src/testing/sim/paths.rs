@@ -54,7 +54,7 @@ paths! {
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
         AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying Inquire Adopt
-        MachineWaits
+        Keep Dismiss MachineWaits
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
     Read { Linearizable Lease Bounded Stale }
@@ -86,7 +86,15 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
             false
         }
         // The simulation of services covers the graceful shutdown, and an operator's requests about the state.
-        path => !["Event::StopApplying", "Event::Inquire", "Event::Adopt", "Notice::Listed"].contains(&path),
+        path => ![
+            "Event::StopApplying",
+            "Event::Inquire",
+            "Event::Adopt",
+            "Event::Keep",
+            "Event::Dismiss",
+            "Notice::Listed",
+        ]
+        .contains(&path),
     }
 }
 

@@ -17,6 +17,8 @@ pub(super) fn the_last_state_that_was_set_aside_is_kept_but_is_no_snapshot(
             result => result?,
         }
     }
+    // A store may have no second place, but must not use the first one instead.
+    let _ = fixture.store().set_aside_again(&header(A, 7), Box::new(State(state(A, 7, 100))));
     holds_nothing(fixture.store(), A)?;
     (5..10).try_for_each(|upto| save(fixture.store(), A, upto, 10))?;
     fixture.reopen()?;

@@ -73,8 +73,16 @@ impl Request {
             }
             Action::Adopt { donor } => {
                 let group = only()?;
-                group.adopt_state(*donor).await.map_err(|why| why.to_string())?;
+                let is_kept = self.force && *donor == group.node();
+                let chosen = if is_kept { group.keep_state().await } else { group.adopt_state(*donor).await };
+                chosen.map_err(|why| why.to_string())?;
                 vec![Outcome { group: group.id().0, ok: true, changed: Some(true), ..Outcome::default() }]
+            }
+            Action::Dismiss { node } => {
+                if let Some(other) = groups.iter().map(Group::node).find(|own| own != node) {
+                    return Err(format!("this is node {other}; send the request to node {node}").into());
+                }
+                join_all(each.map(dismiss)).await.into_iter().collect::<Result<_, _>>()?
             }
             Action::Skip { slot, command } => {
                 let outcome = poison::skip(only()?, Slot(*slot), command.as_deref(), self.force).await;
@@ -99,6 +107,12 @@ impl Request {
             }
         })
     }
+}
+
+async fn dismiss(group: &Group) -> Result<Outcome, String> {
+    let changed =
+        group.dismiss_replaced_state().await.map_err(|why| format!("group {}: {why}", group.id()))?;
+    Ok(Outcome { group: group.id().0, ok: true, changed: Some(changed), ..Outcome::default() })
 }
 
 fn check_goal(node: NodeId, goal: &Goal) -> Result<(), &'static str> {

@@ -48,8 +48,10 @@ pub enum Action {
     Maintain { node: NodeId, duration: Duration },
     /// Returns where the replicas of one group differ.
     Diff,
-    /// Replaces the state of one node's replica by that of `donor`.
+    /// Replaces the state of one node's replica by that of `donor`. With `force`, `donor` itself keeps an outvoted state.
     Adopt { donor: NodeId },
+    /// Ends the reports of replaced states on `node`, which must be the one that gets the request.
+    Dismiss { node: NodeId },
 }
 
 /// A change of the placement. Absent fields stay as they are.

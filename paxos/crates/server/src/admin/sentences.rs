@@ -47,6 +47,9 @@ fn markers(program: Program, kind: AlarmKind, peer: Option<u64>) -> (String, Str
             return (format!("has different data here than on another node{DISPUTED}"), diff);
         }
         AlarmKind::StateDiffers => ("", diff),
+        AlarmKind::StateReplaced => {
+            ("", format!("; check that nothing is missing, and run '{program} member dismiss ID'"))
+        }
         AlarmKind::NoMajority => ("group ", NO_MAJORITY.into()),
         AlarmKind::WitnessBehind => {
             return (format!("witness {} is behind", peer.unwrap_or_default()), String::new());

@@ -1,4 +1,4 @@
-//! `member diff` and `member adopt`.
+//! `member diff`, `member adopt` and `member dismiss`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,8 +15,7 @@ use crate::{
 /// Each request reads or copies a whole state, so `--timeout` can only lengthen this.
 const TIMEOUT: Duration = Duration::from_hours(6);
 
-const SEVERAL_EXECUTABLES: &str =
-    "the nodes run different executables, and a new field counts as a difference: finish any upgrade first";
+const SEVERAL_EXECUTABLES: &str = "the nodes run different executables, which may compute or serialize differently: give all the right one first";
 
 /// A client of each node that answers and has a replica of one group, those that are in sync first.
 struct Replicas(Vec<(NodeId, Client)>);
@@ -65,7 +64,10 @@ impl Replicas {
     }
 
     /// Replaces one replica at a time, so that the others keep serving. Returns those that it has replaced.
-    async fn adopt(&self, donor: NodeId) -> Result<Vec<NodeId>> {
+    async fn adopt(&self, donor: NodeId, force: bool) -> Result<Vec<NodeId>> {
+        if force && let Ok(node) = self.at(donor) {
+            Client { force, ..node.clone() }.call::<Vec<Outcome>>(Action::Adopt { donor }).await?;
+        }
         let mut replaced = Vec::new();
         let mut retries = 0..30;
         let mut first_repairs = None;
@@ -92,7 +94,16 @@ impl Replicas {
             if found.sets.len() == 1 {
                 return check_complete(&found).map(|()| replaced);
             }
-            if !found.sets.concat().contains(&donor) || found.withheld.contains(&donor) {
+            if found.withheld.contains(&donor) {
+                // A replica on standby needs a moment to be confirmed.
+                if force && retries.next().is_some() {
+                    continue;
+                }
+                return Err(Failure::error(format!(
+                    "node {donor} is outvoted, damaged or on standby; choose another node, or add --force if it is outvoted but right"
+                )));
+            }
+            if !found.sets.concat().contains(&donor) {
                 return Err(Failure::error(format!(
                     "node {donor} has no replica of it that serves; choose another node, or select a --group"
                 )));
@@ -173,7 +184,7 @@ fn show(group: u32, Differences { slot, sets, places, missing, has_several_execu
     }
 }
 
-pub(super) async fn adopt(client: &Client, donor: NodeId, output: OutputFormat) -> Result {
+pub(super) async fn adopt(client: &Client, donor: NodeId, force: bool, output: OutputFormat) -> Result {
     let groups = Replicas::find(client).await?;
     if groups.values().all(|replicas| replicas.at(donor).is_err()) {
         return Err(Failure::error(format!("node {donor} does not answer, or has no such replica")));
@@ -181,7 +192,7 @@ pub(super) async fn adopt(client: &Client, donor: NodeId, output: OutputFormat) 
     let mut failures = Vec::new();
     let mut list = Vec::new();
     for (group, replicas) in groups {
-        let adopted = replicas.adopt(donor).await.map(|replaced| match output {
+        let adopted = replicas.adopt(donor, force).await.map(|replaced| match output {
             OutputFormat::Json => list.push(json!({"group": group, "replaced": replaced})),
             OutputFormat::Table if replaced.is_empty() => {
                 print_line!("group {group}: the replicas are already equal");
@@ -192,6 +203,37 @@ pub(super) async fn adopt(client: &Client, donor: NodeId, output: OutputFormat) 
     }
     if output == OutputFormat::Json {
         print_json(&list);
+    }
+    report(&failures)
+}
+
+pub(super) async fn dismiss(client: &Client, node: NodeId, output: OutputFormat) -> Result {
+    let groups = Replicas::find(client).await?;
+    let replicas: Vec<_> =
+        groups.iter().filter_map(|(group, it)| Some((*group, it.at(node).ok()?))).collect();
+    if replicas.is_empty() {
+        return Err(Failure::error(format!("node {node} does not answer, or has no such replica")));
+    }
+    let mut failures = Vec::new();
+    let mut dismissed = Vec::new();
+    for (group, replica) in replicas {
+        match replica.call::<Vec<Outcome>>(Action::Dismiss { node }).await {
+            Ok(outcomes) => {
+                dismissed.extend(outcomes.iter().any(|it| it.changed == Some(true)).then_some(group))
+            }
+            Err(failure) => failures.push((group, failure)),
+        }
+    }
+    match output {
+        OutputFormat::Json => print_json(&json!({"node": node, "groups": dismissed})),
+        OutputFormat::Table if dismissed.is_empty() && failures.is_empty() => {
+            print_line!("node {node} reports no replaced state");
+        }
+        OutputFormat::Table => {
+            dismissed
+                .iter()
+                .for_each(|group| print_line!("group {group}: the report of node {node} is dismissed"));
+        }
     }
     report(&failures)
 }

@@ -30,6 +30,16 @@ pub(crate) enum MemberCommand {
     Adopt {
         /// The id of the node whose data is right
         id: u64,
+        /// Choose that node although a majority has outvoted it
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        options: GroupOptions,
+    },
+    /// End the report that a node's data was replaced; the next repair may then overwrite its copy
+    Dismiss {
+        /// The id of the node that reports it
+        id: u64,
         #[command(flatten)]
         options: GroupOptions,
     },
@@ -176,8 +186,8 @@ pub(crate) struct ChangeOptions {
 
 pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) -> Result {
     use MemberCommand::{
-        Add, Adopt, Demote, Diff, Drain, List, Maintenance, Priority, Promote, Remove, Replace, Shrink,
-        Update,
+        Add, Adopt, Demote, Diff, Dismiss, Drain, List, Maintenance, Priority, Promote, Remove, Replace,
+        Shrink, Update,
     };
     let client =
         |options: &ChangeOptions| Client { force: options.force, ..options.groups.client(protocol.clone()) };
@@ -186,8 +196,12 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
             return options.show(&options.client(protocol).execute(Action::Members).await?, members);
         }
         Diff(options) => return divergence::diff(&options.client(protocol), options.client.output).await,
-        Adopt { id, options } => {
-            return divergence::adopt(&options.client(protocol), paxos::NodeId(*id), options.client.output)
+        Adopt { id, force, options } => {
+            let client = options.client(protocol);
+            return divergence::adopt(&client, paxos::NodeId(*id), *force, options.client.output).await;
+        }
+        Dismiss { id, options } => {
+            return divergence::dismiss(&options.client(protocol), paxos::NodeId(*id), options.client.output)
                 .await;
         }
         Drain { id, wait, cancel, catch_up, client: options } => {

@@ -82,6 +82,14 @@ impl<S: SnapshotStore> SnapshotStore for Tracked<S> {
         self.store.set_aside(header, source)
     }
 
+    fn set_aside_again(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        self.store.set_aside_again(header, source)
+    }
+
     fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn Read + Send>)>, SnapshotError> {
         self.store.open_aside(group)
     }
