@@ -143,6 +143,11 @@ impl Machine {
         self.applied == slot && self.get().is_some_and(|machine| machine.reaches() == slot)
     }
 
+    /// The slot of the part that is furthest ahead. While the machine may not be called, that is the applied slot.
+    pub(super) fn reaches(&self) -> Slot {
+        self.get().map_or(self.applied, |machine| machine.reaches().max(self.applied))
+    }
+
     /// The slot of the snapshot that is being restored, and when the restore started.
     pub(super) const fn restoring(&self) -> Option<(Slot, Time)> {
         if let Lifecycle::Restoring { upto, since } = self.lifecycle { Some((upto, since)) } else { None }

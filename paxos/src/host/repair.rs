@@ -321,8 +321,7 @@ impl Repair {
     /// Whether a chunk of the snapshot at `upto` may be stored. A replica that has fallen behind fetches one without a
     /// repair, and the store then deletes its own. So a state that may be the only right one is first set aside.
     pub(super) fn admits_snapshot<I: Io>(&mut self, cx: &mut Context<'_, I>, upto: Slot) -> bool {
-        let applied = cx.machine.applied();
-        let has_state = applied > Slot::ZERO && (cx.machine.get().is_none() || cx.machine.is_at(applied));
+        let has_state = cx.machine.reaches() > Slot::ZERO;
         let phase = self.case.as_ref().map(|case| case.phase);
         let is_unprotected = phase.map_or(self.is_disputed, |phase| !matches!(phase, Phase::Fetching { .. }));
         if !has_state || !is_unprotected || planted::is(Bug::CatchUpDropsDisputedState) {
@@ -332,10 +331,13 @@ impl Repair {
         if self.case.as_ref().is_none_or(|case| case.finding.ground.is_none()) {
             self.withhold(cx, BEHIND.into(), Vec::new(), Ground::Difference);
         }
-        if let Some(case) = self.case.as_mut().filter(|case| case.failures == 0) {
-            case.phase = Phase::Waiting { until: cx.now };
-            self.publish(cx);
+        if let Some(case) = &mut self.case {
+            case.is_behind = true;
+            if case.failures == 0 {
+                case.phase = Phase::Waiting { until: cx.now };
+            }
         }
+        self.publish(cx);
         false
     }
 
@@ -404,10 +406,10 @@ impl Repair {
             return;
         }
         let reached = match cx.machine.get() {
-            // The part that is in memory has to catch up first.
-            Some(_) if !cx.machine.is_at(cx.machine.applied()) => return,
+            // The part that is in memory has to catch up first, if it can.
+            Some(_) if !cx.machine.is_at(cx.machine.applied()) && !case.is_behind => return,
             None if !cx.machine.is_broken() => return,
-            _ => cx.machine.applied(),
+            _ => cx.machine.reaches(),
         };
         if case.finding.is_set_aside || cx.machine.is_broken() || reached == Slot::ZERO {
             // After a crash, only the record protects the copy and reports the replacement.

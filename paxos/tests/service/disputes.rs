@@ -120,7 +120,8 @@ impl Shard<'_> {
         let others: Vec<_> = all.iter().copied().filter(|node| *node != right).collect();
         self.deploy(&all, 2).await;
         self.deploy(&others, FAULTY).await;
-        if fastrand::bool() {
+        let had_reached_all = fastrand::bool();
+        if had_reached_all {
             // The rollback has begun before the bug strikes.
             self.deploy(&[right], FAULTY).await;
             self.deploy(&[right], 2).await;
@@ -135,7 +136,10 @@ impl Shard<'_> {
         assert!(self.nodes.iter().all(|node| self.has_alarm(*node, &kinds)), "the difference is not shown");
         self.save_snapshots().await;
         if fastrand::bool() {
-            // Nobody stops the rollout.
+            // Nobody stops the rollout. To give a node the release on which all had agreed is to choose its results.
+            if had_reached_all {
+                self.right.attend();
+            }
             self.deploy(&[right], FAULTY).await;
             self.deploy(&[right], 2).await;
         }

@@ -17,6 +17,8 @@ pub(super) struct Case {
     pub(super) suspension: Option<Suspension>,
     /// The machine has reported damage, so it may be unable to write a snapshot.
     pub(super) is_damaged: bool,
+    /// The replica needs a snapshot anyway, because its peers have trimmed their logs.
+    pub(super) is_behind: bool,
     pub(super) failures: u32,
     pub(super) ask_at: Time,
     /// Whether each peer that has answered since the last question is healthy.
@@ -47,6 +49,7 @@ impl Case {
             phase,
             suspension: None,
             is_damaged: false,
+            is_behind: false,
             failures: 0,
             ask_at: now,
             answers: BTreeMap::new(),

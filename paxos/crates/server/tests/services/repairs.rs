@@ -2,7 +2,12 @@
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
-use paxos::{NodeId, service::Machine, typed::TypedStateMachine};
+use paxos::{
+    NodeId,
+    alarm::AlarmKind,
+    service::Machine,
+    typed::{Service, TypedStateMachine},
+};
 use paxos_server::testing::Cluster;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -77,12 +82,104 @@ async fn adopting_the_state_of_a_node_that_is_down_fails_and_changes_nothing() {
     assert_eq!(cluster.replica(3).group().differences().await.unwrap().missing[0].0, NodeId(1));
 }
 
+fn alarm<S: Service>(cluster: &Cluster<S>, node: u64, kind: AlarmKind) -> Option<String> {
+    let alarms = cluster.replica(node).group().alarms().list();
+    alarms.into_iter().find(|alarm| alarm.kind == kind).map(|alarm| alarm.text)
+}
+
 #[tokio::test(start_paused = true)]
-async fn another_release_with_another_state_raises_no_alarm() {
-    let mut cluster = Cluster::start(stock::<false>(10)).await;
-    let upgraded = cluster.restart_with(3, |_| Ok(Machine::new(stock::<true>(11)))).await;
-    sleep(Duration::from_secs(20)).await;
-    for group in [upgraded.group(), cluster.replica(1).group()] {
-        assert!(group.metrics().digests.get() > 0 && group.metrics().alarms.get() == 0);
+async fn another_release_raises_an_alarm_only_if_its_state_differs() {
+    for (items, differs) in [(10, false), (11, true)] {
+        let mut cluster = Cluster::start(stock::<false>(10)).await;
+        cluster.stop_comparing();
+        let upgraded = cluster.restart_with(3, move |_| Ok(Machine::new(stock::<true>(items)))).await;
+        sleep(Duration::from_secs(5)).await;
+        assert!(upgraded.group().metrics().digests.get() > 0 && upgraded.group().withheld().is_none());
+        let text = alarm(&cluster, 1, AlarmKind::StateDiffers);
+        assert_eq!(text.map(|text| text.contains("stop the rollout")), differs.then_some(true));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_state_is_reported_through_restarts_and_later_repairs_until_it_is_dismissed() {
+    let mut cluster = with_odd_third_node::<true>(10).await;
+    let first = alarm(&cluster, 3, AlarmKind::StateReplaced).unwrap();
+    let (_, copy) = first.split_once("keeps ").unwrap();
+    cluster.restart(3).await;
+    sleep(Duration::from_hours(2)).await;
+    assert_eq!(alarm(&cluster, 3, AlarmKind::StateReplaced).as_ref(), Some(&first));
+
+    cluster.replica(3).handle().query(&5).await.unwrap();
+    cluster.handle().call(&()).await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    let second = alarm(&cluster, 3, AlarmKind::StateReplaced).unwrap();
+    assert!(
+        second.contains("2 times") && second.contains(copy) && second.contains("'replaced-again'"),
+        "{second}"
+    );
+
+    assert_eq!(cluster.replica(3).group().dismiss_replaced_state().await, Ok(true));
+    sleep(Duration::from_secs(1)).await;
+    cluster.restart(3).await;
+    assert_eq!(cluster.replica(3).group().dismiss_replaced_state().await, Ok(false));
+}
+
+/// Node 3 is outvoted after all nodes have restarted from their snapshots.
+async fn with_suspended_third_node() -> Cluster<Stock<true>> {
+    let mut cluster = Cluster::start(stock(10)).await;
+    cluster.stop_comparing();
+    cluster.handle().call(&()).await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    cluster.replica(3).handle().query(&5).await.unwrap();
+    for node in 1..=3 {
+        cluster.replica(node).group().save_snapshot().await.unwrap();
+    }
+    for node in 1..=3 {
+        cluster.kill(node).await;
+    }
+    for node in 1..=3 {
+        cluster.restart(node).await;
+    }
+    sleep(Duration::from_mins(10)).await;
+    assert!(cluster.replica(3).group().withheld().unwrap().contains("proves nothing"));
+    assert!(alarm(&cluster, 1, AlarmKind::StateDiffers).is_some());
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operator_can_choose_a_state_that_was_outvoted() {
+    let cluster = with_suspended_third_node().await;
+    cluster.replica(3).group().keep_state().await.unwrap();
+    for node in [1, 2] {
+        sleep(Duration::from_mins(2)).await;
+        cluster.replica(node).group().adopt_state(NodeId(3)).await.unwrap();
+    }
+    sleep(Duration::from_secs(20)).await;
+    for node in 1..=3 {
+        assert_eq!(cluster.replica(node).handle().query(&0).await, Ok(5));
+        assert_eq!(cluster.replica(node).group().metrics().digest_mismatches.get(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outvoted_state_stays_withheld_through_a_restart_and_a_failed_adoption() {
+    let mut cluster = with_suspended_third_node().await;
+    cluster.restart(3).await;
+    assert!(cluster.replica(3).group().withheld().is_some());
+    cluster.kill(1).await;
+    cluster.replica(3).group().adopt_state(NodeId(1)).await.unwrap_err();
+    sleep(Duration::from_mins(10)).await;
+    assert!(
+        cluster.replica(3).group().withheld().is_some() && cluster.replica(3).group().last_repair().is_none()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outvoted_replica_serves_again_once_no_majority_is_against_it() {
+    let cluster = with_suspended_third_node().await;
+    cluster.replica(2).handle().query(&1).await.unwrap();
+    cluster.handle().call(&()).await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(cluster.replica(3).handle().query(&0).await, Ok(5));
+    assert!(alarm(&cluster, 3, AlarmKind::StateDisputed).is_some());
 }
