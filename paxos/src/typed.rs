@@ -135,7 +135,7 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     /// See [`Service::FEED_BYTES`].
     const FEED_BYTES: usize = 0;
 
-    /// Whether a replica that differs from the majority stops answering and takes a peer's state
+    /// Whether a replica that differs from an independent majority stops answering and takes a peer's state
     /// (`paxos/book/operations/divergence.md`). If not, it only raises an alarm.
     const AUTO_REPAIR: bool = true;
 

@@ -317,6 +317,15 @@ fn every_node_serves_again_after_it_has_adopted_the_data_of_another() {
         write(&cluster, node, 0);
         until_alarm(&cluster, node, "was repaired with a peer's state");
     }
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
+    for (words, expected) in [
+        (&["adopt", "2", "--force"][..], "the replicas are equal"),
+        (&["dismiss", "2"], "reports no replaced state"),
+    ] {
+        let ran = run(&[&["member"], words, &["--endpoints", &endpoint]].concat());
+        let text = String::from_utf8_lossy(&[&ran.stdout[..], &ran.stderr[..]].concat()).into_owned();
+        assert!(text.contains(expected), "{ran:?}");
+    }
     let compared = run(&["member", "diff", "--endpoints", &format!("{HOST}:{}", cluster.resp[0])]);
     assert!(
         compared.status.success() && String::from_utf8_lossy(&compared.stdout).contains("nodes 1, 2, 3"),

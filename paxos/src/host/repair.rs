@@ -289,6 +289,7 @@ impl Repair {
             if self.case.take().is_some() {
                 log!(warn, cx, "an operator has chosen this replica's state, so it serves again");
                 self.is_disputed = true;
+                self.last = Some((cx.now, Err("an operator has chosen this replica's own state".into())));
             }
             self.is_kept = true;
         }
@@ -434,7 +435,6 @@ impl Repair {
             let (_, cancel) =
                 self.copying.insert((Aside { slot: reached, is_second }, CancelOnDrop::default()));
             let cancel = Cancel::clone(cancel);
-
             cx.io.spawn(Job::new(JobKind::SetAside, move |runner| {
                 let result = runner
                     .store()

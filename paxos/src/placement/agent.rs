@@ -33,7 +33,7 @@ use crate::{
     planted::{self, Bug},
     service::Origin,
     support::unwind::lock,
-    types::{Change, GroupId, Membership},
+    types::{Change, GroupId, Membership, NodeId},
 };
 
 /// How often leaderships and memberships are compared with the map.
@@ -182,7 +182,8 @@ impl Agent {
             .map(Step::Replica)
             .or_else(|| {
                 let (group, members) = led?;
-                let step = steps::for_leader(map, entry, &members)?;
+                let step = steps::for_leader(map, entry, &members)
+                    .filter(|step| !removes_disputant(&group, step))?;
                 Some(Step::Leader(group, members, step))
             })
     }
@@ -288,6 +289,17 @@ impl Agent {
             .write(Record::Done { group: group.id(), id, version, voters, fence: group.fence() })
             .await?)
     }
+}
+
+/// Whether `step` removes a running replica while the states differ. An operator could no longer choose its state.
+fn removes_disputant(group: &Group, step: &LeaderStep) -> bool {
+    let LeaderStep::Change(changes) = step else { return false };
+    let Some(compared) = group.digest_comparison().borrow().clone() else { return false };
+    let was_compared = |node: &NodeId| {
+        *node == group.node() || compared.equal.contains(node) || compared.different.contains(node)
+    };
+    let removes = |change: &Change| matches!(change, Change::Replace { node, .. } | Change::Remove { node } if was_compared(node));
+    !compared.different.is_empty() && changes.iter().any(removes)
 }
 
 /// The reports.

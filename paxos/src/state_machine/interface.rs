@@ -258,8 +258,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Whether digests are stable across versions: all versions of this machine that return `true` must have
-    /// equal digests at equal slots. If so, replicas that run another executable can outvote this one
-    /// (`paxos/book/operations/divergence.md`). Otherwise they cannot, since an upgrade may add a field.
+    /// equal digests at equal slots. If so, replicas that run another executable can outvote this one, so that it stops
+    /// serving (`paxos/book/operations/divergence.md`). Otherwise a difference from them only raises an alarm.
     fn digest_is_stable(&self) -> bool {
         false
     }

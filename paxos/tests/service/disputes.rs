@@ -65,6 +65,10 @@ impl Shard<'_> {
             (found.sets.len() == 1).then_some(())
         };
         eventually("an operator has chosen a state", choose).await;
+        // A replica that has been moved away is kept until then.
+        for group in self.cluster.replicas(self.id) {
+            let _ = group.dismiss_replaced_state().await;
+        }
     }
 
     pub(crate) async fn two_wrong(&self) {

@@ -214,6 +214,8 @@ async fn imported_state_of_either_kind_is_rejected_without_a_bootstrap() {
 async fn a_sqlite_replica_whose_file_was_altered_repairs_itself() {
     let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
     cluster.expect(100).await;
+    // Until they have been compared, two copies of the imported file are no independent majority.
+    assert_eq!(cluster.nodes[&1].1.differences().await.unwrap().sets.len(), 1);
     // Until its first checkpoint, a node restarts from the snapshot that it has fetched, which would undo the change.
     cluster.nodes[&3].1.save_snapshot().await.unwrap();
     cluster.stop(3).await;

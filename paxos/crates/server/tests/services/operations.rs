@@ -121,6 +121,43 @@ fn damage_is_repaired_and_an_operator_chooses_among_three_different_databases() 
 
 #[test]
 #[ignore = "slow"]
+fn an_operator_chooses_an_outvoted_database_and_dismisses_one_that_a_vote_has_replaced() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::secure("orders");
+    sqlite(&cluster.path("shop.db"), SHOP);
+    cluster.bootstrap("--import shop.db");
+    let alter = |cluster: &mut Cluster, node, old, new| {
+        rename_in_file(cluster, node, old, new);
+        fs::remove_file(cluster.path(&format!("{node}/orders.db-tmp/checksums"))).unwrap();
+    };
+    let status = |cluster: &Cluster| cluster.run(&cluster.remote("status")).1.replace('\n', " ");
+    alter(&mut cluster, 3, "nails", "naila");
+    (1..=2).for_each(|node| cluster.stop(node));
+    (1..=3).for_each(|node| cluster.start(node, ""));
+    eventually("proves nothing", || status(&cluster));
+    cluster.expect(&cluster.remote("member adopt 3"), 1, "--force");
+    cluster.admin("member adopt 3 --force");
+    (1..=3).for_each(|node| _ = eventually("9 200", || cluster.get(node, "/stock/naila")));
+
+    let mut replaced = Vec::new();
+    for (name, report) in [("nailb", "a peer's because"), ("nailc", "a peer's 2 times")] {
+        // The comparison is an agreement.
+        eventually("has 1 state", || cluster.run(&cluster.remote("member diff")).1);
+        alter(&mut cluster, 2, "naila", name);
+        cluster.start(2, "");
+        eventually(report, || status(&cluster));
+        eventually("9 200", || cluster.get(2, "/stock/naila"));
+        replaced.push(fs::read(cluster.path("2/snapshots/group-1/replaced")).unwrap());
+    }
+    assert!(replaced[0] == replaced[1] && cluster.path("2/snapshots/group-1/replaced-again").exists());
+    assert!(cluster.admin("member dismiss 2").contains("is dismissed"));
+    assert!(!status(&cluster).contains("member dismiss"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_service_in_memory_is_restarted_backed_up_and_restored() {
     if !has_tool("curl") {
         return;
