@@ -65,7 +65,8 @@ impl FileSnapshots {
         let keep = if self.has_space_for_next(files, newest) { self.keep } else { 1 };
         let read = mem::take(&mut *lock(&files.read));
         self.drop_all_but(keep, files, &read);
-        for name in names.into_iter().filter(|name| name.kind == Kind::Damaged) {
+        // A damaged snapshot of a later slot may be the only record of it, and may become readable again.
+        for name in names.into_iter().filter(|name| name.kind == Kind::Damaged && Some(name.upto) <= newest) {
             let _ = self.disk.remove(&files.path(name));
         }
     }

@@ -313,6 +313,20 @@ fn falls_back(store: &FileSnapshots, path: &Path, damaged: &[u8], what: &str) {
 }
 
 #[test]
+fn a_damaged_snapshot_is_kept_until_one_of_at_least_its_slot_is_saved() {
+    let directory = tempdir().unwrap();
+    let store = FileSnapshots::open(directory.path()).unwrap();
+    save(&store, 5).unwrap();
+    let path = directory.path().join(format!("group-1/{:020}.snapshot", 5));
+    fs::write(&path, "").unwrap();
+    assert_eq!(newest(&store), None);
+    for (upto, is_kept) in [(4, true), (5, false)] {
+        save(&store, upto).unwrap();
+        assert_eq!(path.with_extension("damaged").exists(), is_kept);
+    }
+}
+
+#[test]
 fn a_flipped_bit_anywhere_falls_back_to_the_older_one() {
     let (_directory, store, path) = two();
     let sound = fs::read(&path).unwrap();
