@@ -235,6 +235,48 @@ pub fn has_data(path: &Path) -> bool {
     }
 }
 
+/// Fails unless `path` exists and has at least `bytes`. The error names it.
+pub fn check_file(path: &Path, bytes: u64) -> io::Result<fs::Metadata> {
+    let failure = match path.metadata() {
+        Ok(found) if found.len() >= bytes => return Ok(found),
+        Ok(_) => io::Error::new(ErrorKind::InvalidData, std::format!("{} is truncated", path.display())),
+        Err(error) => io::Error::new(error.kind(), std::format!("{}: {error}", path.display())),
+    };
+    Err(failure)
+}
+
+/// A file or directory that is in use. Writes to it continue to succeed after it has lost its name.
+#[derive(Clone, Debug)]
+pub struct InUse {
+    path: PathBuf,
+    inode: u64,
+}
+
+impl InUse {
+    /// Remembers the file that is at `path` now.
+    pub fn new(path: PathBuf) -> io::Result<Self> {
+        Ok(Self { inode: inode(&check_file(&path, 0)?), path })
+    }
+
+    /// Like [`check_file`], but also fails if another file has taken its place.
+    pub fn check(&self, bytes: u64) -> io::Result<()> {
+        if inode(&check_file(&self.path, bytes)?) == self.inode {
+            return Ok(());
+        }
+        Err(io::Error::other(std::format!("{} was replaced while it was in use", self.path.display())))
+    }
+}
+
+#[cfg(unix)]
+fn inode(file: &fs::Metadata) -> u64 {
+    std::os::unix::fs::MetadataExt::ino(file)
+}
+
+#[cfg(not(unix))]
+const fn inode(_: &fs::Metadata) -> u64 {
+    0
+}
+
 /// Moves a file or a tree. A mount point or a link to a directory stays, and is emptied. Can be repeated after a crash.
 pub fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {

@@ -18,7 +18,7 @@ pub use self::{
     concurrent::{ParallelReader, ReadView, SnapshotSource},
     error::{MachineError, QueryError},
     interface::StateMachine,
-    persistent::{Persistent, Provenance},
+    persistent::{FileCheck, Persistent, Provenance},
 };
 #[cfg(feature = "runtime")]
 pub(crate) use self::{

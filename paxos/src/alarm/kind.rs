@@ -136,7 +136,7 @@ kinds! {
     ArchiveGap = "archive_gap", Warning;
     /// Files of the data directory have vanished, or cannot be written.
     DirectoryLost = "directory_lost", Critical;
-    /// The log, a snapshot or the list of skipped commands could not be read at a restart.
+    /// The log, a state, a snapshot or the list of skipped commands could not be read at a restart.
     FilesUnreadable = "files_unreadable", Critical;
     /// A disk or the memory is so full that commands that add data are refused, or soon will be.
     NoSpace = "no_space", Critical;

@@ -5,7 +5,7 @@ use std::{
     boxed::Box,
     format,
     io::{self, Read as _},
-    string::ToString,
+    string::{String, ToString},
     sync::Arc,
     time::Duration,
 };
@@ -31,7 +31,7 @@ use crate::{
     types::{GroupId, Slot},
 };
 
-/// The longest interval between checks of the log's files, and between attempts to replace a snapshot.
+/// The longest interval between checks of the files of the log and the states, and between attempts to replace a snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Reads all logs and snapshots once per [`scrub_interval`](super::Config::scrub_interval), until aborted. The first
@@ -58,6 +58,8 @@ pub(super) async fn watch_files(environment: Arc<Environment>) {
         environment.storage.send(Job::CheckFiles(reply));
         let Ok(found) = checked.await else { return };
         *lock(&environment.findings.log) = found;
+        let found = check_states(&environment).await;
+        *lock(&environment.findings.state) = found;
         let lost = lock(&environment.findings.snapshots).clone();
         for (id, (upto, _)) in lost {
             match environment.routes.get(id) {
@@ -67,6 +69,17 @@ pub(super) async fn watch_files(environment: Arc<Environment>) {
         }
         report(&environment);
     }
+}
+
+/// Finds the first group whose state machine has lost a file.
+async fn check_states(environment: &Environment) -> Option<(GroupId, String)> {
+    let mut groups = environment.routes.all();
+    groups.retain(|group| group.file_check.is_some() && group.halted().is_none());
+    if groups.is_empty() {
+        return None;
+    }
+    let check = |group: &Arc<Shared>| Some((group.id, (*group.file_check).as_ref()?().err()?.to_string()));
+    environment.blocking(move || groups.iter().find_map(check)).await?
 }
 
 async fn check_snapshot(environment: &Environment, group: &Group) {

@@ -69,7 +69,7 @@ use crate::{
         state::{BOOTSTRAP_ADVICE, LogState, OpenError, Opened},
     },
     snapshot::{Found, SnapshotHeader, SnapshotStore},
-    state_machine::{MachineError, Provenance, StateMachine},
+    state_machine::{FileCheck, MachineError, Persistent, Provenance, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},
     support::{
         opaque::Opaque,
@@ -409,6 +409,7 @@ impl Node {
         mut machine: Box<dyn AnyMachine>,
         opened: Opened,
     ) -> Result<Group, NodeError> {
+        let file_check = machine.persistent().and_then(Persistent::file_check);
         let tombstone = tombstones::load(&self.environment, group).await?;
         let mut damaged = recovered.damaged.iter().copied().collect();
         let in_force = self.load_membership(group, &membership, recovered, &opened, &mut damaged).await?;
@@ -475,7 +476,7 @@ impl Node {
             .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
         // Remove the recovered state only now, because a retry after an error or cancellation needs it.
         lock(&self.recovered).remove(&group);
-        Ok(self.begin(group, membership, host, Subscribers::new(found.newest.as_ref()), guard))
+        Ok(self.begin(group, membership, host, Subscribers::new(found.newest.as_ref()), guard, file_check))
     }
 
     async fn open_metadata(
@@ -670,6 +671,7 @@ impl Node {
         host: Host<Caller>,
         subscribers: Subscribers,
         guard: Arc<Guard>,
+        file_check: Option<FileCheck>,
     ) -> Group {
         let status = host.status_without_digest(self.environment.clock.now());
         let in_force = status.replica.membership.clone();
@@ -699,6 +701,7 @@ impl Node {
             health: Arc::clone(&guard.health),
             metrics: Arc::clone(&guard.health.metrics),
             guard,
+            file_check: Opaque::new(file_check),
             leader: watch::Sender::new(None),
             membership: watch::Sender::new(status.replica.membership.clone()),
             identity: Mutex::new(host.group_identity()),

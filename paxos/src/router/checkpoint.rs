@@ -7,6 +7,7 @@ use std::{
     boxed::Box,
     format,
     io::{self, Read, Write},
+    vec::Vec,
 };
 
 use super::{
@@ -14,7 +15,7 @@ use super::{
     snapshot::{Frozen, cannot_read},
 };
 use crate::{
-    state_machine::{MachineError, Persistent, Provenance, SnapshotSource},
+    state_machine::{FileCheck, MachineError, Persistent, Provenance, SnapshotSource},
     types::Slot,
 };
 
@@ -78,6 +79,12 @@ impl Persistent for Router {
     fn checkpoint_bytes(&mut self) -> u64 {
         let databases = self.machines.values_mut().filter_map(|routed| routed.machine.persistent());
         databases.map(Persistent::checkpoint_bytes).fold(0, u64::saturating_add)
+    }
+
+    fn file_check(&mut self) -> Option<FileCheck> {
+        let databases = self.machines.values_mut().filter_map(|routed| routed.machine.persistent());
+        let checks: Vec<_> = databases.filter_map(Persistent::file_check).collect();
+        Some(Box::new(move || checks.iter().try_for_each(|check| check())))
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {

@@ -31,8 +31,8 @@ use crate::{
     recovery::poison::scope,
     sessions::Sessions,
     state_machine::{
-        Chosen, DigestSource, Digests, MachineError, ParallelReader, Persistent, Provenance, QueryError,
-        SnapshotSource, StateMachine,
+        Chosen, DigestSource, Digests, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
+        QueryError, SnapshotSource, StateMachine,
     },
     support::{splitmix::mix, unwind::lock},
     typed::{
@@ -335,6 +335,10 @@ impl<S: Service> Persistent for Machine<S> {
 
     fn checkpoint_bytes(&mut self) -> u64 {
         self.sessions.persistent().map_or(0, Persistent::checkpoint_bytes)
+    }
+
+    fn file_check(&mut self) -> Option<FileCheck> {
+        self.sessions.persistent()?.file_check()
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {

@@ -17,8 +17,8 @@ use crate::{
     interpreter::Interpreter,
     recovery::poison::scope,
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, Digests, MachineError, Persistent, Provenance, SnapshotSource,
-        StateMachine,
+        ApplyCommand, Chosen, DigestSource, Digests, FileCheck, MachineError, Persistent, Provenance,
+        SnapshotSource, StateMachine,
     },
     types::Slot,
 };
@@ -413,6 +413,10 @@ impl<M: StateMachine> Persistent for Sessions<M> {
 
     fn checkpoint_bytes(&mut self) -> u64 {
         self.machine.persistent().map_or(0, Persistent::checkpoint_bytes)
+    }
+
+    fn file_check(&mut self) -> Option<FileCheck> {
+        self.machine.persistent()?.file_check()
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 
 use super::{CheckpointStore, SnapshotError, SnapshotHeader};
 use crate::{
-    state_machine::{MachineError, Provenance, SnapshotSource, StateMachine},
+    state_machine::{FileCheck, MachineError, Provenance, SnapshotSource, StateMachine},
     types::Slot,
 };
 
@@ -17,15 +17,21 @@ pub(crate) fn start(
 ) -> Result<Box<dyn SnapshotSource>, MachineError> {
     let database =
         machine.persistent().ok_or_else(|| MachineError::new("the state machine is no longer persistent"))?;
-    Ok(Box::new(Stamped(own, database.checkpoint()?)))
+    Ok(Box::new(Stamped { own, source: database.checkpoint()?, check: database.file_check() }))
 }
 
-struct Stamped(Provenance, Box<dyn SnapshotSource>);
+struct Stamped {
+    own: Provenance,
+    source: Box<dyn SnapshotSource>,
+    check: Option<FileCheck>,
+}
 
 impl SnapshotSource for Stamped {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        to.write_all(&self.0.to_bytes())?;
-        self.1.write_to(to)
+        to.write_all(&self.own.to_bytes())?;
+        self.source.write_to(to)?;
+        // The log must not be trimmed for a state that was synced to a deleted file.
+        self.check.map_or(Ok(()), |check| check())
     }
 }
 

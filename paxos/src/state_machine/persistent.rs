@@ -1,7 +1,7 @@
 //! The `Persistent` trait: state machines that keep their state in a database of their own.
 
 use alloc::boxed::Box;
-use std::io::Read;
+use std::io::{self, Read};
 
 use super::{concurrent::SnapshotSource, error::MachineError};
 use crate::types::{ClusterId, GroupId, Identity, NodeId, Slot, StorageId};
@@ -51,7 +51,20 @@ pub trait Persistent {
         let _ = (upto, from);
         Ok(())
     }
+
+    /// A check that the database's files are still in place; must not block. Writes to a deleted file succeed, so
+    /// without one the loss shows only at the next start, when the log has been trimmed.
+    ///
+    /// The node runs it about once per minute, and at the end of each checkpoint. An error raises an alarm, and fails
+    /// the checkpoint.
+    fn file_check(&mut self) -> Option<FileCheck> {
+        None
+    }
 }
+
+/// The result of [`Persistent::file_check`]. It runs on a thread that may block, at the same time as any method of the
+/// machine. It must follow a `restore` to the new files, and must not keep the database open. Its error names the file.
+pub type FileCheck = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 /// Identifies the log from which a database was written: cluster, group, node and disk.
 ///

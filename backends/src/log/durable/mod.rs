@@ -337,11 +337,9 @@ pub(crate) fn is_lost_data(error: &StorageError) -> bool {
 
 /// Fails if a file that is in use has been deleted, or is shorter than `bytes`.
 pub(crate) fn check_file(path: &Path, bytes: u64) -> Result<(), StorageError> {
-    match path.metadata() {
-        Ok(found) if found.len() >= bytes => Ok(()),
-        Ok(_) => Err(StorageError::Corrupt(format!("{} is truncated", path.display()))),
-        Err(error) => Err(StorageError::Corrupt(format!("{}: {error}", path.display()))),
-    }
+    paxos::directory::check_file(path, bytes)
+        .map(drop)
+        .map_err(|error| StorageError::Corrupt(error.to_string()))
 }
 
 fn misuse(used: &str) -> StorageError {

@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use crate::{
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
-        ReadView, SnapshotSource, StateMachine,
+        ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
+        QueryError, ReadView, SnapshotSource, StateMachine,
     },
     types::{Ballot, ProposalId, Slot},
 };
@@ -101,12 +101,13 @@ pub fn check_wrapper<W: StateMachine>(
 }
 
 /// Covers the methods of `Persistent` that have a default.
-fn check_persistent(database: &mut dyn Persistent, probe: &Probe) -> [(&'static str, bool); 2] {
+fn check_persistent(database: &mut dyn Persistent, probe: &Probe) -> [(&'static str, bool); 3] {
     let has_size = database.checkpoint_bytes() >= CHECKPOINT_BYTES;
     let reopened = written(database.checkpoint()).map(|bytes| database.reopen(SLOT, &mut &bytes[..]));
     [
         ("Persistent::checkpoint_bytes", has_size),
         ("Persistent::reopen", reopened == Some(Ok(())) && probe.state().is_reopened),
+        ("Persistent::file_check", database.file_check().is_some_and(|check| check().is_err())),
     ]
 }
 
@@ -258,6 +259,12 @@ impl Persistent for Probe {
     fn reopen(&mut self, _: Slot, _: &mut dyn io::Read) -> Result<(), MachineError> {
         self.state().is_reopened = true;
         Ok(())
+    }
+
+    /// It passes at first, so that checkpoints succeed.
+    fn file_check(&mut self) -> Option<FileCheck> {
+        let is_lost = self.state().is_reopened;
+        Some(Box::new(move || if is_lost { Err(io::ErrorKind::NotFound.into()) } else { Ok(()) }))
     }
 }
 
