@@ -16,6 +16,12 @@ pub trait Engine: Send + Sync {
     ///
     /// The keys ascend, and have 1 to 17,000 bytes. Commits do not overlap, but views are read meanwhile.
     fn commit(&self, batch: &[(&[u8], Option<&[u8]>)]) -> io::Result<()>;
+
+    /// Checks quickly that the files which a restart needs are in place, also during a commit. An error names the file, and
+    /// [raises an alarm](paxos::Persistent::file_check). Without this, the library notices only that all files are gone.
+    fn check_files(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A consistent view of an [`Engine`].

@@ -1,7 +1,7 @@
 //! The files of one engine.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -11,6 +11,13 @@ use std::{
 use paxos::directory;
 
 use super::engine::EnginePlugin;
+
+/// The file that shows that an installation has replaced the generation at `path`.
+pub(super) fn marker_of(path: &Path) -> PathBuf {
+    let mut marker = path.as_os_str().to_owned();
+    marker.push(".replaced");
+    marker.into()
+}
 
 /// A backup may still read them after they have been replaced.
 pub(super) struct Generation {
@@ -33,7 +40,8 @@ impl Generation {
 impl Drop for Generation {
     fn drop(&mut self) {
         if self.is_obsolete.load(Relaxed)
-            && let Err(error) = directory::remove(&self.path)
+            && let Err(error) =
+                directory::remove(&self.path).and_then(|()| directory::remove(&marker_of(&self.path)))
         {
             tracing::warn!(path = %self.path.display(), %error, "cannot remove an obsolete state");
         }

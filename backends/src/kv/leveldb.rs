@@ -16,7 +16,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use paxos::StorageError;
+use paxos::{StorageError, directory};
 use rusty_leveldb::{DB, Options, WriteBatch, infolog::Logger};
 
 use self::{
@@ -48,6 +48,8 @@ struct LevelDbState {
 #[derive(Default)]
 struct Writer {
     db: Option<DB>,
+    /// The name of the manifest.
+    manifest: String,
     /// Those of the manifest, by number.
     tables: BTreeMap<u64, Arc<Table>>,
     /// Those that a compaction has replaced, and a view still reads.
@@ -59,8 +61,8 @@ struct Writer {
 #[derive(Clone, Default)]
 struct View(Vec<Level>);
 
-fn open(directory: &Path) -> io::Result<Box<dyn Engine>> {
-    let files = Files::new(directory.into(), u64::MAX);
+fn open(path: &Path) -> io::Result<Box<dyn Engine>> {
+    let files = Files::new(path.into(), u64::MAX);
     let lock = files.lock().map_err(to_io)?;
     let writer = Writer::open(&files).map_err(to_io)?;
     Ok(Box::new(LevelDbState { files, writer: Mutex::new(writer), _lock: lock }))
@@ -68,10 +70,6 @@ fn open(directory: &Path) -> io::Result<Box<dyn Engine>> {
 
 impl Writer {
     fn open(files: &Arc<Files>) -> Result<Self, StorageError> {
-        let names = files.list()?;
-        if names.len() > 1 && !names.iter().any(|name| name == "CURRENT") {
-            return Err(StorageError::Corrupt("the file CURRENT is missing".into()));
-        }
         let mut this = Self::default();
         this.reopen(files)?;
         Ok(this)
@@ -80,6 +78,11 @@ impl Writer {
     /// Moves the log into a table, and runs one compaction if that is due. Returns whether another one is.
     fn reopen(&mut self, files: &Arc<Files>) -> Result<bool, StorageError> {
         self.db = None;
+        // `rusty-leveldb` would create an empty database, whose manifest makes all tables look unused.
+        let names = files.list()?;
+        if names.len() > 1 && !names.iter().any(|name| name == "CURRENT") {
+            return Err(StorageError::Corrupt("the file CURRENT is missing".into()));
+        }
         let options = Options {
             env: Rc::new(Box::new(StateEnv(files.clone()))),
             log: Some(Rc::new(RefCell::new(Logger(Box::new(io::sink()))))),
@@ -93,8 +96,8 @@ impl Writer {
             ..Options::default()
         };
         self.db = Some(call(files, "opening", || DB::open(&files.path, options))?);
-        let current = files.read("CURRENT")?;
-        let manifest = Manifest::decode(&files.read(String::from_utf8_lossy(&current).trim_end())?);
+        self.manifest = String::from_utf8_lossy(&files.read("CURRENT")?).trim_end().into();
+        let manifest = Manifest::decode(&files.read(&self.manifest)?);
         let mut listed =
             manifest.ok_or_else(|| StorageError::Corrupt("the manifest is malformed".into()))?.tables;
         let mut earlier = std::mem::take(&mut self.tables);
@@ -155,6 +158,15 @@ impl Engine for LevelDbState {
         }
         self.writer.lock().unwrap_or_else(PoisonError::into_inner).commit(&self.files, batch).map_err(to_io)
     }
+
+    fn check_files(&self) -> io::Result<()> {
+        // Between two commits, the log is empty.
+        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        for name in ["CURRENT", &writer.manifest] {
+            directory::check_file(&self.files.path.join(name), 1)?;
+        }
+        writer.tables.values().try_for_each(|table| table.check_file())
+    }
 }
 
 impl EngineView for View {
@@ -182,7 +194,7 @@ fn to_io(error: StorageError) -> io::Error {
     }
     let is_damage = match &error {
         StorageError::Io { cause, .. } => {
-            cause.kind() == io::ErrorKind::NotFound || paxos::directory::is_media_error(cause)
+            cause.kind() == io::ErrorKind::NotFound || directory::is_media_error(cause)
         }
         error => matches!(error, StorageError::Corrupt(_)),
     };

@@ -4,15 +4,15 @@ use std::{
     fmt,
     io::{self, Read, Write},
     marker::PhantomData,
-    sync::Arc,
+    sync::{Arc, Mutex, Weak},
     thread,
     time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
 use paxos::{
-    ApplyCommand, Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, ReadView, Slot,
-    SnapshotSource, StateMachine,
+    ApplyCommand, Chosen, FileCheck, MachineError, ParallelReader, Persistent, Provenance, QueryError,
+    ReadView, Slot, SnapshotSource, StateMachine,
     comparison::Contents,
     service::KeptReplies,
     typed::{Dispatcher, Service},
@@ -27,7 +27,7 @@ use super::{
     record::{self, Header},
     service::{KvService, Outcome},
     snapshot::{self, Frozen},
-    store::{Position, Shared, Store},
+    store::{Position, Shared, Store, lock},
     transaction::Transaction,
     view::View,
 };
@@ -44,6 +44,8 @@ pub struct KvMachine<S> {
     engine: &'static EnginePlugin,
     /// The node holds a clone for as long as it runs the group.
     reader: Arc<Reading<S, Arc<Shared>>>,
+    /// The store whose files are checked. It is locked while they are replaced.
+    checked: Arc<Mutex<Weak<Shared>>>,
     replies: KeptReplies,
 }
 
@@ -78,7 +80,8 @@ impl<S: KvService> Service for KvMachine<S> {
 impl<S: KvService> KvMachine<S> {
     pub(super) fn new(store: Store, files: Generations, engine: &'static EnginePlugin) -> Self {
         let reader = Arc::new(Reading(Arc::clone(&store.shared), PhantomData));
-        Self { store, files, engine, reader, replies: KeptReplies::default() }
+        let checked = Arc::new(Mutex::new(Arc::downgrade(&store.shared)));
+        Self { store, files, engine, reader, checked, replies: KeptReplies::default() }
     }
 
     /// Repeats the slot while the engine fails for a reason that may pass, until the node stops.
@@ -130,10 +133,14 @@ impl<S: KvService> KvMachine<S> {
     fn replace(&mut self, applied: Slot, from: &mut dyn Read) -> io::Result<()> {
         let mut incoming = self.files.prepare(self.engine)?;
         snapshot::receive(from, &mut incoming.0, Header { applied, ..self.store.header })?;
+        let mut checked = lock(&self.checked);
         if self.store.shared.fault().is_some_and(|fault| fault.kind == Kind::Damage) {
-            self.files.set_aside()?;
+            self.files.set_aside_current()?;
+        } else {
+            self.files.set_aside_unreadable()?;
         }
         self.store = self.files.install(incoming)?;
+        *checked = Arc::downgrade(&self.store.shared);
         self.reader = Arc::new(Reading(Arc::clone(&self.store.shared), PhantomData));
         self.replies = KeptReplies::default();
         Ok(())
@@ -225,6 +232,14 @@ impl<S: KvService> Persistent for KvMachine<S> {
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         self.replies.note_checkpoint(self.applied());
         Ok(Box::new(Checkpoint(Arc::clone(&self.store.shared), self.store.end())))
+    }
+
+    fn file_check(&mut self) -> Option<FileCheck> {
+        let checked = Arc::clone(&self.checked);
+        Some(Box::new(move || {
+            let store = lock(&checked);
+            store.upgrade().map_or(Ok(()), |store| store.check_files())
+        }))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use paxos::directory;
+use paxos::directory::{self, InUse};
 use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
 use super::engine::{Engine, EnginePlugin, EngineView, Scan, Visit};
@@ -17,14 +17,14 @@ const CACHE_BYTES: usize = 32 << 20;
 /// Each change rewrites scattered pages, and the log's syncs wait while the disk writes them.
 const BATCH_BYTES: usize = 512 << 10;
 
-struct Redb(Database);
+struct Redb(Database, InUse);
 struct View(ReadOnlyTable<&'static [u8], &'static [u8]>);
 
 fn open(path: &Path) -> io::Result<Box<dyn Engine>> {
-    let database =
-        converted(|| Ok(Database::builder().set_cache_size(CACHE_BYTES).create(path.join("state.redb"))?))?;
+    let file = path.join("state.redb");
+    let database = converted(|| Ok(Database::builder().set_cache_size(CACHE_BYTES).create(&file)?))?;
     directory::sync(path)?;
-    Ok(Box::new(Redb(database)))
+    Ok(Box::new(Redb(database, InUse::new(file)?)))
 }
 
 impl Engine for Redb {
@@ -47,6 +47,10 @@ impl Engine for Redb {
             drop(table);
             Ok(transaction.commit()?)
         })
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        self.1.check(1)
     }
 }
 

@@ -47,7 +47,7 @@ pub struct Selection {
     pub plugins: Plugins,
     /// By default, a directory keeps its engine.
     pub engine: Option<&'static EnginePlugin>,
-    /// Whether a state that is too damaged to be opened is set aside.
+    /// Whether an empty state stands in for one that is too damaged to be opened, until a peer replaces it.
     pub has_peers: bool,
 }
 
@@ -69,31 +69,22 @@ impl Selection {
     fn open_or_convert<S: KvService>(self, directory: &Path) -> io::Result<KvMachine<S>> {
         let mut files = Generations::claim(directory)?;
         let Some(name) = files.stored_engine() else { return self.create(files, |_| Ok(())) };
-        let stored = self.find(name).map_err(io::Error::other)?;
-        let engine = self.engine.unwrap_or(stored);
-        let this = Self { engine: Some(engine), ..self };
-        if !engine.is_durable {
+        let find = |name: &str| self.find(name).map_err(io::Error::other);
+        let newest = find(name)?;
+        if !self.engine.unwrap_or(newest).is_durable {
             return Err(io::Error::other(format!(
                 "it has a state in {name}; to keep the state in memory instead, rebuild the node"
             )));
         }
-        match files.open(stored) {
-            Ok(store) if engine.name == stored.name => Ok(KvMachine::new(store, files, engine)),
-            Ok(store) => {
-                tracing::info!(
-                    from = stored.name,
-                    to = engine.name,
-                    "converting the state to another engine"
-                );
-                this.create(files, move |new| copy(&store, new))
-            }
-            Err(error) if error.kind() == io::ErrorKind::InvalidData && self.has_peers => {
-                tracing::error!(directory = %directory.display(), %error, "the state is damaged; keeping it in `damaged`, and taking a peer's");
-                files.set_aside()?;
-                this.create(files, |_| Ok(()))
-            }
-            Err(error) => Err(error),
+        let Some((store, stored)) = files.open(find, self.has_peers)? else {
+            return Self { engine: self.engine.or(Some(newest)), ..self }.create(files, |_| Ok(()));
+        };
+        let engine = self.engine.unwrap_or(stored);
+        if engine.name == stored.name {
+            return Ok(KvMachine::new(store, files, engine));
         }
+        tracing::info!(from = stored.name, to = engine.name, "converting the state to another engine");
+        self.create(files, move |new| copy(&store, new))
     }
 
     /// Creates the state in an empty directory with [`KvService::import`].

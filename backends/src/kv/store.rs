@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::Slot;
+use paxos::{Slot, directory};
 
 use super::{
     engine::{BATCH_BYTES, Engine, EngineView, Scan},
@@ -78,7 +78,7 @@ pub(super) type Position = (u64, Slot);
 /// The fields are dropped in this order.
 pub(super) struct Base {
     pub(super) view: Box<dyn EngineView>,
-    _engine: Arc<Opened>,
+    opened: Arc<Opened>,
 }
 
 struct Opened {
@@ -94,7 +94,7 @@ impl Opened {
     fn base(self: &Arc<Self>) -> Result<Arc<Base>, Fault> {
         let view = guarded(|| self.engine.view())?;
         let view = if self.files.engine.has_checksums { view } else { Box::new(Verified(view)) };
-        Ok(Arc::new(Base { view, _engine: Arc::clone(self) }))
+        Ok(Arc::new(Base { view, opened: Arc::clone(self) }))
     }
 
     fn commit(self: &Arc<Self>, layers: &Layers) -> Result<Arc<Base>, Fault> {
@@ -231,6 +231,17 @@ impl Shared {
 
     pub(super) fn fault(&self) -> Option<Fault> {
         lock(&self.state).fault.clone()
+    }
+
+    /// Passes while the engine is closed, which is a fault already.
+    pub(super) fn check_files(&self) -> io::Result<()> {
+        let Some(base) = lock(&self.state).base.clone() else { return Ok(()) };
+        let Opened { engine, files } = &*base.opened;
+        if !directory::has_data(&files.path) {
+            let why = format!("the files in {} have been deleted or unmounted", files.path.display());
+            return Err(io::Error::new(io::ErrorKind::NotFound, why));
+        }
+        engine.check_files()
     }
 
     /// Records a failure of the engine.

@@ -228,6 +228,127 @@ fn damage_is_never_an_answer_and_no_damaged_snapshot_is_restored() {
     }
 }
 
+fn open_with_peers(directory: &Path) -> KvMachine<Careless> {
+    Selection { plugins: Plugins::default(), engine: None, has_peers: true }.open(directory).unwrap()
+}
+
+/// Durably adds one row in each of `count` slots.
+fn add_rows(mut machine: KvMachine<Careless>, count: u64) -> KvMachine<Careless> {
+    for _ in 0..count {
+        let key = machine.applied();
+        call(&mut machine, &[put(key, "x", 1)]).unwrap().unwrap();
+    }
+    sync(&mut machine).unwrap();
+    machine
+}
+
+fn names(directory: &Path) -> Vec<String> {
+    let mut names: Vec<_> =
+        fs::read_dir(directory).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+fn snapshot_of(machine: &KvMachine<Careless>) -> Vec<u8> {
+    let mut snapshot = Vec::new();
+    machine.snapshot().unwrap().write_to(&mut snapshot).unwrap();
+    snapshot
+}
+
+#[test]
+fn an_empty_state_never_supersedes_files_that_are_put_back() {
+    for engine in DURABLE {
+        let [directory, aside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        drop(add_rows(open(directory.path(), engine), 3));
+        let name = format!("1.{}", engine.name);
+        let generation = directory.path().join(&name);
+        for index in 0..=names(&generation).len() {
+            // Each file, whose names change at every start, and then their directory.
+            let lost = names(&generation).get(index).map_or(generation.clone(), |it| generation.join(it));
+            fs::rename(&lost, aside.path().join("lost")).unwrap();
+            (0..2).for_each(|_| drop(open_with_peers(directory.path())));
+            paxos::directory::remove(&lost).unwrap();
+            fs::rename(aside.path().join("lost"), &lost).unwrap();
+            assert_eq!(all(&open_with_peers(directory.path())).map(|it| it.len()), Some(3), "{lost:?}");
+            assert_eq!(names(directory.path()), [&name, "lock"], "{lost:?}");
+        }
+    }
+}
+
+#[test]
+fn of_two_states_the_one_that_is_behind_is_kept_unused() {
+    for (rows, unused) in [(2, "1.redb.unused"), (4, "1.leveldb.unused")] {
+        let [directory, aside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        drop(add_rows(open(aside.path(), &kv::LEVELDB), 3));
+        drop(add_rows(open(directory.path(), &kv::REDB), rows));
+        fs::rename(aside.path().join("1.leveldb"), directory.path().join("1.leveldb")).unwrap();
+        for _ in 0..2 {
+            assert_eq!(open_with_peers(directory.path()).applied(), Slot(rows.max(3)));
+            assert!(paxos::directory::has_data(&directory.path().join(unused)));
+        }
+    }
+}
+
+#[test]
+fn a_start_deletes_the_state_that_an_installation_has_replaced_even_if_that_is_ahead() {
+    let [directory, crashed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let machine = add_rows(open(directory.path(), &kv::LEVELDB), 1);
+    let snapshot = snapshot_of(&machine);
+    let mut machine = add_rows(machine, 2);
+    let backup = machine.snapshot().unwrap();
+    machine.restore(Slot(1), &mut &*snapshot).unwrap();
+    for name in names(directory.path()).into_iter().filter(|name| name != "lock") {
+        fs::rename(directory.path().join(&name), crashed.path().join(name)).unwrap();
+    }
+    drop((backup, machine));
+    assert_eq!(names(crashed.path()), ["1.leveldb", "1.leveldb.replaced", "2.leveldb"]);
+    assert_eq!(open_with_peers(crashed.path()).applied(), Slot(1));
+    assert_eq!(names(crashed.path()), ["2.leveldb", "lock"]);
+}
+
+#[test]
+fn a_half_deleted_generation_of_the_last_release_does_not_prevent_a_start() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(add_rows(open(directory.path(), &kv::LEVELDB), 1));
+    drop(open(directory.path(), &kv::REDB));
+    fs::create_dir(directory.path().join("1.leveldb")).unwrap();
+    fs::write(directory.path().join("1.leveldb/000005.ldb"), "a table").unwrap();
+    assert_eq!(open(directory.path(), &kv::REDB).applied(), Slot(1));
+    assert_eq!(names(directory.path()), ["1.leveldb.unused", "2.redb", "lock"]);
+}
+
+#[test]
+fn the_check_of_the_files_follows_a_restore_and_finds_each_lost_one() {
+    for engine in DURABLE {
+        let directory = tempfile::tempdir().unwrap();
+        let mut machine = add_rows(open(directory.path(), engine), 1);
+        let check = machine.file_check().unwrap();
+        let snapshot = snapshot_of(&machine);
+        machine.restore(Slot(1), &mut &*snapshot).unwrap();
+        let generation = directory.path().join(format!("2.{}", engine.name));
+        let files = names(&generation).into_iter().map(|name| generation.join(name));
+        for file in files.filter(|file| file.metadata().unwrap().len() > 0) {
+            check().unwrap();
+            fs::rename(&file, directory.path().join("lost")).unwrap();
+            assert!(check().is_err(), "{file:?}");
+            fs::rename(directory.path().join("lost"), &file).unwrap();
+        }
+    }
+}
+
+#[test]
+fn leveldb_keeps_its_tables_if_it_loses_its_manifest_while_it_runs() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut machine = add_rows(open(directory.path(), &kv::LEVELDB), 2);
+    let paths = ["1.leveldb/CURRENT", "lost"].map(|name| directory.path().join(name));
+    fs::rename(&paths[0], &paths[1]).unwrap();
+    call(&mut machine, &[put("last", "x", 1)]).unwrap().unwrap();
+    sync(&mut machine).unwrap_err();
+    drop(machine);
+    fs::rename(&paths[1], &paths[0]).unwrap();
+    assert_eq!(all(&open(directory.path(), &kv::LEVELDB)).unwrap().len(), 3);
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_damaged_key_is_not_taken_for_a_missing_one() {

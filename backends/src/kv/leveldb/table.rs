@@ -52,6 +52,10 @@ impl Source for Level {
 }
 
 impl Table {
+    pub(super) fn check_file(&self) -> io::Result<()> {
+        paxos::directory::check_file(&self.path, self.listed.bytes).map(drop)
+    }
+
     pub(super) fn new(directory: &Path, listed: TableFile) -> Self {
         Self { path: directory.join(listed.name()), listed, index: OnceLock::new() }
     }
