@@ -54,6 +54,7 @@ pub fn open_replaceable<S: SqlService>(
             let why = with_path(&path, error);
             tracing::error!(%why, "the SQLite file is damaged; keeping it with the suffix -damaged, and taking a peer's");
             let (path, lock) = claim(&path)?;
+            files::keep_earlier_damaged(&path)?;
             files::keep_damaged(&path)?;
             files::remove(&path)?;
             open_with(&path, lock, options, Unreplicated::Reject)

@@ -7,7 +7,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use paxos::directory;
+use paxos::directory::{self, InUse};
 
 /// The suffix of a copy that is about to become the database.
 pub(super) const PARTIAL: &str = "-partial";
@@ -80,6 +80,46 @@ pub(super) fn temporary_path(database: &Path) -> io::Result<PathBuf> {
         directory::create(&directory)?;
     }
     Ok(directory.join(COUNT.fetch_add(1, Ordering::Relaxed).to_string()))
+}
+
+/// The files of an open database that a restart needs.
+pub(super) struct Needed {
+    database: InUse,
+    wal: InUse,
+}
+
+impl Needed {
+    pub(super) fn of(database: &Path) -> io::Result<Self> {
+        let wal = InUse::new(with_suffix(&database.canonicalize()?, "-wal"))?;
+        Ok(Self { database: InUse::new(database.into())?, wal })
+    }
+
+    pub(super) fn check(&self) -> io::Result<()> {
+        self.database.check(1).and_then(|()| self.wal.check(0))
+    }
+}
+
+/// The names for earlier damaged files.
+fn earlier_damaged(database: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..=u32::MAX).map(move |number| with_suffix(database, &format!("-damaged.{number}")))
+}
+
+/// Renames the file that [`keep_damaged`] would delete. No peer may have replaced it yet.
+pub(super) fn keep_earlier_damaged(database: &Path) -> io::Result<()> {
+    let kept = with_suffix(database, "-damaged");
+    let Some(free) = earlier_damaged(database).find(|path| !path.exists()).filter(|_| kept.exists()) else {
+        return Ok(());
+    };
+    for suffix in ["-wal", ""] {
+        ignore_missing(fs::rename(with_suffix(&kept, suffix), with_suffix(&free, suffix)))?;
+    }
+    directory::sync(parent(database))
+}
+
+/// Call it once a snapshot has been installed.
+pub(super) fn remove_earlier_damaged(database: &Path) -> io::Result<()> {
+    let earlier: Vec<_> = earlier_damaged(database).take_while(|path| path.exists()).collect();
+    earlier.iter().rev().try_for_each(|path| remove(path))
 }
 
 /// Keeps a closed database that is about to be replaced, in place of the previous one.

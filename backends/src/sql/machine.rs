@@ -5,14 +5,14 @@ use std::{
     fmt,
     io::{self, Read, Write},
     marker::PhantomData,
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::SystemTime,
 };
 
 use bytes::Bytes;
 use paxos::{
-    ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
-    ReadView, Slot, SnapshotSource, StateMachine,
+    ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
+    QueryError, ReadView, Slot, SnapshotSource, StateMachine,
     comparison::{Contents, Digests},
     interpreter::Interpreter,
     service::KeptReplies,
@@ -27,7 +27,7 @@ use super::{
     error::with_path,
     fault::{self, Cause},
     ffi::lock,
-    files,
+    files::{self, Needed},
     findings::Progress,
     fingerprint, integrity,
     migration::Migration,
@@ -50,6 +50,8 @@ pub type Handle<S> = paxos::service::Handle<SqlMachine<S>>;
 pub struct SqlMachine<S> {
     /// `None` after a failed restore.
     writer: Option<Writer>,
+    /// `None` while the writer is closed.
+    needed: Arc<Mutex<Option<Needed>>>,
     /// As of the last commit.
     version: Version,
     readers: Arc<Readers>,
@@ -101,6 +103,7 @@ impl<S: SqlService> SqlMachine<S> {
         file_lock: paxos::directory::Lock,
     ) -> sqlx::Result<Self> {
         let (writer, version) = open_writer::<S>(&readers, unreplicated)?;
+        let needed = Arc::new(Mutex::new(Some(Needed::of(&readers.path)?)));
         let scrub = Scan::scrub(&readers)?;
         *lock(&readers.is_open) = true;
         let mut dispatcher = Dispatcher::new();
@@ -108,6 +111,7 @@ impl<S: SqlService> SqlMachine<S> {
         let reader = Arc::new(Reading::new(Arc::clone(&readers)));
         Ok(Self {
             writer: Some(writer),
+            needed,
             version,
             readers,
             reader,
@@ -266,6 +270,7 @@ impl<S: SqlService> SqlMachine<S> {
         self.fingerprint = None;
         let _no_vacuum = readers.lock_for_writing()?;
         readers.exclusively(|| {
+            *lock(&self.needed) = None;
             let closed = self.writer.take().map(Writer::close).transpose();
             if readers.damage().is_none() {
                 closed?;
@@ -280,7 +285,11 @@ impl<S: SqlService> SqlMachine<S> {
             self.is_set_aside = false;
             self.version = version;
             *lock(&readers.findings.damage) = None;
+            *lock(&self.needed) = Some(Needed::of(path)?);
             self.scrub = Scan::scrub(readers)?;
+            if let Err(error) = files::remove_earlier_damaged(path) {
+                tracing::warn!(path = %path.display(), %error, "cannot remove the earlier damaged databases");
+            }
             Ok(())
         })
     }
@@ -413,7 +422,9 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
                 writer.begin()?;
                 writer.commit(applied, &mut self.version)?;
             }
-            writer.set_provenance(Some(provenance))
+            writer.set_provenance(Some(provenance))?;
+            // This file may stand in for a lost one. SQLite would apply its WAL to the file that an operator puts back.
+            if applied == Slot::ZERO { writer.empty_wal() } else { Ok(()) }
         };
         store().map_err(|error| failure(&readers, error))
     }
@@ -424,12 +435,18 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
             self.writer.as_ref().and(lock(&self.readers.checksums).clone()).ok_or_else(closed)?,
         )))
     }
+
+    fn file_check(&mut self) -> Option<FileCheck> {
+        let needed = Arc::clone(&self.needed);
+        Some(Box::new(move || lock(&needed).as_ref().map_or(Ok(()), Needed::check)))
+    }
 }
 
 impl<S> Drop for SqlMachine<S> {
     fn drop(&mut self) {
         self.scrub = None;
         self.fingerprint = None;
+        *lock(&self.needed) = None;
         *lock(&self.readers.is_open) = false;
         // The last connection to close moves the WAL into the database. If that fails, the next start
         // recovers it.

@@ -92,6 +92,13 @@ impl Wal {
         Ok(())
     }
 
+    pub(super) fn empty(&mut self) -> sqlx::Result<()> {
+        self.finish_checkpoint()?;
+        self.checksums.before_checkpoint()?;
+        let truncate = sqlx::raw_sql("PRAGMA wal_checkpoint(TRUNCATE)");
+        block_on(truncate.execute(&mut *lock(&self.connection))).map(drop)
+    }
+
     /// Checkpoints if it is due. Call it after a commit. It may be repeated after an error, unless a sync has failed.
     pub(super) fn maintain(
         &mut self,

@@ -71,6 +71,12 @@ impl Writer {
         Ok(self.wal_file.sync_data()?)
     }
 
+    /// Moves all commits into the database file, unless a reader prevents that.
+    pub(super) fn empty_wal(&mut self) -> sqlx::Result<()> {
+        self.wal.as_mut().map_or(Ok(()), Wal::empty)?;
+        Ok(self.wal_file.sync_data()?)
+    }
+
     /// Starts the transaction of a batch.
     pub(super) fn begin(&mut self) -> sqlx::Result<()> {
         self.transaction.connection.hooks().digest = self.state.digest;
