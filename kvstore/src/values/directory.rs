@@ -64,11 +64,11 @@ impl ValueDirectory {
         self.engine_name()?.map(engine).transpose()
     }
 
-    /// There is at most one store. The mount point of an earlier one may remain.
+    /// The mount point of an earlier store may remain. Two stores are an error: one of them was put back, after the node
+    /// had created the other in its place.
     fn engine_name(&self) -> io::Result<Option<String>> {
-        if let Some(engine) = Engine::ALL.iter().find(|engine| directory::has_data(&self.store(**engine))) {
-            return Ok(Some(engine.name().into()));
-        }
+        let built_in = Engine::ALL.iter().filter(|engine| directory::has_data(&self.store(**engine)));
+        let mut names: Vec<String> = built_in.map(|engine| engine.name().into()).collect();
         // An unreadable data directory is reported by whatever opens the log.
         for entry in fs::read_dir(&self.0).into_iter().flatten() {
             let entry = entry?;
@@ -76,10 +76,16 @@ impl ValueDirectory {
                 && let Some(name) = directory::plugin_in(&entry.path())?
                 && entry.path() == self.named(&name)
             {
-                return Ok(Some(name));
+                names.push(name);
             }
         }
-        Ok(None)
+        if let [one, other, ..] = &names[..] {
+            return Err(io::Error::other(format!(
+                "found two stores, {STORE_PREFIX}{one} and {STORE_PREFIX}{other}, but expected one; if you have put one \
+                 back, move the other out of the data directory"
+            )));
+        }
+        Ok(names.pop())
     }
 
     /// The store that an unfinished repair has set aside. A finished repair may leave an empty mount point or link.
@@ -99,13 +105,32 @@ impl ValueDirectory {
 
     /// Moves a closed store away, so that the node starts with an empty one.
     pub(crate) fn set_aside(&self, engine: Engine) -> io::Result<()> {
-        if self.damaged().is_some() {
-            // The earlier repair is unfinished, so the older store is the more complete one.
-            self.remove(&self.store(engine))?;
+        let store = self.store(engine);
+        if self.damaged().is_none() {
+            self.move_store(&store, &self.0.join(DAMAGED))?;
+        } else if self.needs_repair() {
+            // The request shows that peers have every group. The older store is the more complete one.
+            self.remove(&store)?;
         } else {
-            self.move_store(&self.store(engine), &self.0.join(DAMAGED))?;
+            // An operator may have put files back into it.
+            self.move_store(&store, &self.further_damaged(self.further_count() + 1))?;
         }
         ignore_missing(fs::remove_file(self.0.join(REPAIR)))
+    }
+
+    /// A store that could not be opened during an unfinished repair. They are numbered from 1.
+    fn further_damaged(&self, number: usize) -> PathBuf {
+        self.0.join(format!("{DAMAGED}.{number}"))
+    }
+
+    fn further_count(&self) -> usize {
+        (1..usize::MAX).take_while(|number| self.further_damaged(*number).exists()).count()
+    }
+
+    /// Deletes the stores that were set aside. Every group must have caught up.
+    pub(crate) fn finish_repair(&self) -> io::Result<()> {
+        let further = (1..=self.further_count()).rev().map(|number| self.further_damaged(number));
+        further.chain(self.damaged()).try_for_each(|store| self.remove(&store))
     }
 
     /// Undoes [`set_aside`](Self::set_aside). Returns where the store that it replaces is kept, if there was
@@ -283,6 +308,36 @@ mod tests {
         }
         assert_eq!(fs::read_to_string(directory.damaged().unwrap().join("file")).unwrap(), "complete");
         assert_eq!(fs::read_dir(data_dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_store_that_cannot_be_opened_during_a_repair_is_kept_until_that_ends() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let directory = ValueDirectory::new(data_dir.path());
+        let kept = [DAMAGED, "values.damaged.1", "values.damaged.2"];
+        for name in kept {
+            fs::create_dir(directory.store(Engine::Redb)).unwrap();
+            fs::write(directory.store(Engine::Redb).join("file"), name).unwrap();
+            directory.set_aside(Engine::Redb).unwrap();
+        }
+        assert_eq!(
+            kept.map(|name| fs::read_to_string(data_dir.path().join(name).join("file")).unwrap()),
+            kept
+        );
+        directory.finish_repair().unwrap();
+        assert_eq!(fs::read_dir(data_dir.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_store_of_another_engine_does_not_hide_one_that_is_put_back() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let directory = ValueDirectory::new(data_dir.path());
+        for engine in [Engine::Fjall, Engine::Redb] {
+            fs::create_dir(directory.store(engine)).unwrap();
+            fs::write(directory.store(engine).join("file"), "data").unwrap();
+        }
+        let error = directory.engine(Plugins::default()).unwrap_err().to_string();
+        assert!(error.contains("values-fjall and values-redb"), "{error}");
     }
 
     #[test]

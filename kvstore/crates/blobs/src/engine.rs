@@ -159,6 +159,42 @@ mod tests {
         }
     }
 
+    /// A store with one blob, which fjall has moved out of its journal.
+    fn filled(engine: Engine, directory: &Path) -> Arc<dyn BlobStore> {
+        let store = engine.open(directory).unwrap();
+        store.put(&[(BlobId::new(0, 1), &vec![1; 9 << 20])]).unwrap();
+        store.sync().unwrap();
+        while engine == Engine::Fjall && !directory::has_data(&directory.join("keyspaces/1/v1")) {
+            std::thread::yield_now();
+        }
+        drop(store);
+        engine.open(directory).unwrap()
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_lost_file_is_reported_if_it_is_needed_and_can_be_put_back_after_a_start() {
+        for &engine in Engine::ALL.iter().filter(|engine| engine.is_built_in()) {
+            let scratch = tempfile::tempdir().unwrap();
+            let [original, copy, lost] = ["original", "copy", "lost"].map(|name| scratch.path().join(name));
+            drop(filled(engine, &original));
+            let has_blob =
+                || engine.open(&copy).is_ok_and(|it| matches!(it.get(BlobId::new(0, 1)), Ok(Some(_))));
+            for file in files(&original).iter().map(|file| copy.join(file.strip_prefix(&original).unwrap())) {
+                conformance::copy(&original, &copy).unwrap();
+                let store = engine.open(&copy).unwrap();
+                store.check_files().unwrap();
+                fs::rename(&file, &lost).unwrap();
+                let is_reported = store.check_files().is_err();
+                drop(store);
+                assert!(has_blob() || is_reported, "{} is needed", file.display());
+                fs::rename(&lost, &file).unwrap();
+                assert!(has_blob(), "a start without {} has destroyed data", file.display());
+                fs::remove_dir_all(&copy).unwrap();
+            }
+        }
+    }
+
     #[test]
     fn a_newer_format_is_not_reported_as_damage() {
         // In redb, each of the two commit slots starts with the format.

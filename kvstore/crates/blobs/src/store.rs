@@ -63,6 +63,12 @@ pub trait BlobStore: Send + Sync + fmt::Debug + 'static {
     fn reclaim(&self) -> io::Result<()> {
         Ok(())
     }
+
+    /// Checks quickly that the files which a restart needs are in place. An error names the file, and
+    /// [raises an alarm](paxos::Persistent::file_check).
+    fn check_files(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Iterates over the ids of `group` in ascending order, and ends after an error. The caller may delete blobs

@@ -130,7 +130,12 @@ impl UnixSockets {
 
 fn listen(path: PathBuf) -> io::Result<(net::UnixListener, SocketFile)> {
     // A killed process leaves its file behind.
-    if net::UnixStream::connect(&path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+    let is_socket =
+        path.metadata().is_ok_and(|file| std::os::unix::fs::FileTypeExt::is_socket(&file.file_type()));
+    if is_socket
+        && net::UnixStream::connect(&path)
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    {
         fs::remove_file(&path)?;
     }
     let listener = net::UnixListener::bind(&path)?;

@@ -95,4 +95,10 @@ impl BlobStore for RedbValues {
     fn disk_usage(&self) -> io::Result<u64> {
         Ok(fs::metadata(&self.path)?.len())
     }
+
+    fn check_files(&self) -> io::Result<()> {
+        let named =
+            |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", self.path.display()));
+        fs::metadata(&self.path).map(drop).map_err(named)
+    }
 }

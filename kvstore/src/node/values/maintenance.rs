@@ -193,7 +193,9 @@ impl Maintenance {
     /// Deletes the damaged store once every group has caught up.
     async fn finish_repair(&self) {
         let directory = ValueDirectory::new(&self.data_dir);
-        let Some(damaged) = directory.damaged() else { return };
+        if directory.damaged().is_none() {
+            return;
+        }
         // The first group comes first, because it says which others this node must have.
         for group in 0..self.cluster.replicas.groups() {
             while self.cluster.is_resident(group) && !self.has_caught_up(group).await {
@@ -203,7 +205,7 @@ impl Maintenance {
         match self
             .cluster
             .platform
-            .blocking(move || directory.remove(&damaged))
+            .blocking(move || directory.finish_repair())
             .await
             .unwrap_or_else(|error| Err(error.into()))
         {

@@ -51,12 +51,21 @@ pub(super) fn truncate(directory: &Path) -> io::Result<()> {
     File::options().write(true).open(journal)?.set_len(accepted)
 }
 
+/// Whether the newest journal is missing or has no record. It is preallocated with zeros.
+pub(super) fn is_empty(directory: &Path) -> bool {
+    let mut first = [0];
+    newest(directory).and_then(File::open).and_then(|mut file| file.read_exact(&mut first)).is_err()
+        || first == [0]
+}
+
 /// Journals are named `NUMBER.jnl`. All but the newest were synced when they were closed.
-fn newest(directory: &Path) -> io::Result<PathBuf> {
+pub(super) fn newest(directory: &Path) -> io::Result<PathBuf> {
     let number = |path: &PathBuf| path.file_name()?.to_str()?.strip_suffix(".jnl")?.parse::<u64>().ok();
     let paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     let newest = paths.into_iter().filter(|path| number(path).is_some()).max_by_key(number);
-    newest.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the store has no journal"))
+    newest.ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("{} has no journal", directory.display()))
+    })
 }
 
 #[cfg(test)]

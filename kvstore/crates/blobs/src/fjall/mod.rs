@@ -5,6 +5,7 @@ mod error;
 mod journal;
 
 use std::{
+    ffi::OsStr,
     fmt, fs, io,
     path::{Path, PathBuf},
     sync::{
@@ -17,9 +18,11 @@ use std::{
 
 use bytes::Bytes;
 use fjall::{
-    CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode,
+    AbstractTree as _, CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions,
+    PersistMode,
     config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PinningPolicy},
 };
+use paxos::directory::{check_file, has_data};
 
 use self::error::to_io;
 use crate::{BlobId, BlobStore, files, store::MAX_OPEN_FILES};
@@ -55,6 +58,7 @@ impl FjallBlobs {
     /// Opens the store in `directory`, or creates it.
     pub fn open(directory: &Path) -> io::Result<Self> {
         check_format(directory)?;
+        protect_blobs(directory)?;
         let open = || {
             Database::builder(directory)
                 .cache_size(CACHE_BYTES)
@@ -145,6 +149,41 @@ fn check_format(directory: &Path) -> io::Result<()> {
     }
 }
 
+/// fjall takes a keyspace whose metadata is missing for an unfinished or a deleted one, and removes its files.
+fn protect_blobs(directory: &Path) -> io::Result<()> {
+    let parent = directory.join("keyspaces");
+    let entries = fs::read_dir(&parent).into_iter().flatten().flatten().map(|entry| entry.path());
+    let keyspaces: Vec<_> = entries.filter(|path| path.file_name().is_some_and(is_own_keyspace)).collect();
+    let has_files =
+        |keyspace: &PathBuf| ["tables", "blobs"].iter().any(|name| has_data(&keyspace.join(name)));
+    if !keyspaces.iter().any(has_files) && journal::is_empty(directory) {
+        return Ok(());
+    }
+    let keyspace =
+        keyspaces.into_iter().max_by_key(|path| has_files(path)).unwrap_or_else(|| parent.join("1"));
+    check_metadata(directory, &keyspace).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => io::Error::new(io::ErrorKind::InvalidData, error),
+        _ => error,
+    })
+}
+
+/// Keyspace 0 is fjall's list of the others.
+fn is_own_keyspace(name: &OsStr) -> bool {
+    name.to_str().and_then(|name| name.parse::<u64>().ok()).is_some_and(|number| number > 0)
+}
+
+/// Checks the files through which fjall finds `keyspace`.
+fn check_metadata(directory: &Path, keyspace: &Path) -> io::Result<()> {
+    let catalog = directory.join("keyspaces/0");
+    for path in [directory.join("version"), catalog.join("current"), keyspace.join("current")] {
+        check_file(&path, 1)?;
+    }
+    if !has_data(&catalog.join("tables")) {
+        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{} has no tables", catalog.display())));
+    }
+    journal::newest(directory).map(drop)
+}
+
 /// fjall does not sync the directories of a new keyspace.
 fn sync_directories(directory: &Path) -> io::Result<()> {
     for entry in directory.read_dir()? {
@@ -231,6 +270,17 @@ impl BlobStore for FjallBlobs {
 
     fn disk_usage(&self) -> io::Result<u64> {
         files::disk_usage(&self.directory)
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        check_metadata(&self.directory, self.blobs.path())?;
+        check_file(&self.directory.join("lock"), 0)?;
+        // A version keeps its tables and blob files from being deleted, but not the file that lists them.
+        let version = self.blobs.tree.current_version();
+        version.iter_tables().try_for_each(|table| check_file(&table.path, 1).map(drop))?;
+        version.blob_files.iter().try_for_each(|file| check_file(file.path(), 1).map(drop))?;
+        let list = check_file(&self.blobs.path().join(format!("v{}", version.id())), 1);
+        if self.blobs.tree.current_version().id() == version.id() { list.map(drop) } else { Ok(()) }
     }
 
     /// fjall compacts only when writes fill its memtable, so it would keep deleted blobs on an idle node.

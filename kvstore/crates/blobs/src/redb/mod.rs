@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use paxos::directory::InUse;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,
 };
@@ -33,6 +34,8 @@ pub struct RedbBlobs {
     path: PathBuf,
     database: Database,
     file: File,
+    /// `None` in tests without a file.
+    in_use: Option<InUse>,
 }
 
 impl RedbBlobs {
@@ -49,7 +52,7 @@ impl RedbBlobs {
     fn with_file(file: File, path: PathBuf, cache_bytes: usize) -> io::Result<Self> {
         let database =
             io(|| Ok(Database::builder().set_cache_size(cache_bytes).create_with_backend(file.clone())?))?;
-        let store = Self { path, database, file };
+        let store = Self { in_use: InUse::new(path.clone()).ok(), path, database, file };
         // Creates the tables.
         store.write(|_, _| Ok(()))?;
         Ok(store)
@@ -144,6 +147,10 @@ impl BlobStore for RedbBlobs {
 
     fn disk_usage(&self) -> io::Result<u64> {
         files::disk_usage(&self.path)
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        self.in_use.as_ref().map_or(Ok(()), |file| file.check(1))
     }
 
     /// Only reports a failed write, after which the store must be reopened.

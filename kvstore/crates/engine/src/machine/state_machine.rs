@@ -9,8 +9,8 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use kvstore_resp::write;
 use paxos::{
-    Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, Slot, SnapshotSource,
-    StateMachine, placement::Map,
+    Chosen, FileCheck, MachineError, ParallelReader, Persistent, Provenance, QueryError, Slot,
+    SnapshotSource, StateMachine, placement::Map,
 };
 use tokio::sync::watch;
 
@@ -411,5 +411,9 @@ impl Persistent for Machine {
 
     fn checkpoint_bytes(&mut self) -> u64 {
         self.tier.as_ref().map_or(0, Tier::index_bytes)
+    }
+
+    fn file_check(&mut self) -> Option<FileCheck> {
+        Some(self.tier.as_ref()?.disk().cache().file_check())
     }
 }
