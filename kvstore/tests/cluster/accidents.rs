@@ -1,5 +1,7 @@
 //! A node survives anything that happens to one of its files.
 
+use std::{fs, path::Path};
+
 use kvstore_testkit::{
     HOST,
     accidents::{self, Origin, Program},
@@ -15,17 +17,51 @@ fn increment(port: u16, counter: usize) -> redis::RedisResult<u64> {
     })
 }
 
+/// Undoes the repair of a value store, if one has begun.
+fn put_store_back(directory: &Path) {
+    if directory.join("values.damaged").exists() {
+        let output = kvstore(&["values", "put-back", "--data-dir"]).arg(directory).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let _ = fs::remove_dir_all(directory.join("values.abandoned"));
+    }
+}
+
 fn search(origin: Origin) {
+    let backends: Vec<_> = Backend::built_in().filter(|it| it.is_durable()).map(Backend::name).collect();
+    search_on(origin, &backends);
+}
+
+fn search_with_values_on_disk(origin: Origin) {
+    search_on(
+        origin,
+        &["wal --value-cache 1mb --value-storage fjall", "wal --value-cache 1mb --value-storage redb"],
+    );
+}
+
+fn search_on(origin: Origin, backends: &[&str]) {
     let program = Program {
         command: Box::new(|| kvstore(&[])),
         flags: if origin == Origin::Sharded { "--groups 3 --sharded --route redirect" } else { "--groups 2" },
+        state: "values",
+        writes_through: false,
+        prepare_put_back: put_store_back,
         listen: "--resp",
         is_administered_as_client: true,
         counters: 3,
         increment: |port, counter| increment(port, counter).map_err(|error| error.to_string()),
     };
-    let backends: Vec<_> = Backend::built_in().filter(|it| it.is_durable()).map(Backend::name).collect();
-    accidents::search(&program, origin, &backends);
+    accidents::search(&program, origin, backends);
+}
+
+#[test]
+#[ignore = ".ci/full accidents"]
+fn a_single_node_with_values_on_disk_survives_accidents() {
+    search_with_values_on_disk(Origin::Alone);
+}
+
+#[test]
+fn an_initial_member_with_values_on_disk_survives_accidents() {
+    search_with_values_on_disk(Origin::Bootstrapped);
 }
 
 #[test]

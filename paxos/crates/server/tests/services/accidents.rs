@@ -1,4 +1,4 @@
-//! A node of a SQLite service survives anything that happens to one of its files.
+//! A node of a service survives anything that happens to one of its files.
 
 use paxos_server::Backend;
 use paxos_testkit::{
@@ -15,6 +15,9 @@ fn search(origin: Origin) {
     let program = Program {
         command: Box::new(move || ledger.command("")),
         flags: "",
+        state: if is_sharded { "groups" } else { "ledger db" },
+        writes_through: true,
+        prepare_put_back: |_| (),
         listen: "--listen",
         is_administered_as_client: false,
         counters: if is_sharded { 6 } else { 1 },
@@ -25,6 +28,48 @@ fn search(origin: Origin) {
     };
     let backends: Vec<_> = Backend::built_in().filter(|it| it.is_durable()).map(Backend::name).collect();
     accidents::search(&program, origin, &backends);
+}
+
+/// For a release of the program `kinds`.
+fn search_kind(release: &'static str, origin: Origin, backends: &[&str]) {
+    let mut kinds = Cluster::new("kinds");
+    kinds.release = release;
+    let program = Program {
+        command: Box::new(move || kinds.command("")),
+        flags: "",
+        state: "state",
+        writes_through: false,
+        prepare_put_back: |_| (),
+        listen: "--listen",
+        is_administered_as_client: false,
+        counters: 1,
+        increment: |port, _| {
+            let body = http::get(port, "/add/1").map_err(|error| error.to_string())?.body;
+            serde_json::from_str(&body).unwrap_or(Err(body))
+        },
+    };
+    accidents::search(&program, origin, backends);
+}
+
+const ENGINES: [&str; 3] =
+    ["wal --state-engine memory", "wal --state-engine redb", "wal --state-engine leveldb"];
+
+#[test]
+#[ignore = ".ci/full accidents"]
+fn a_single_node_with_a_key_value_state_survives_accidents() {
+    search_kind("kv", Origin::Alone, &ENGINES);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_initial_member_with_a_key_value_state_survives_accidents() {
+    search_kind("kv", Origin::Bootstrapped, &ENGINES);
+}
+
+#[test]
+#[ignore = ".ci/full accidents"]
+fn a_single_node_with_a_state_in_memory_survives_accidents() {
+    search_kind("memory", Origin::Alone, &["wal"]);
 }
 
 #[test]

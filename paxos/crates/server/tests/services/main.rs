@@ -20,6 +20,7 @@ mod last_release;
 mod leader_tasks;
 #[path = "../../examples/coordinator/lock.rs"]
 mod lock;
+mod lost_state;
 mod manual;
 mod mistakes;
 mod operations;

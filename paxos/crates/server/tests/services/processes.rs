@@ -156,6 +156,10 @@ impl Cluster {
         self.nodes.kill(node);
     }
 
+    pub(crate) fn log(&self, node: usize) -> String {
+        self.nodes.log(node)
+    }
+
     pub(crate) fn pid(&self, node: usize) -> u32 {
         self.nodes.pid(node)
     }

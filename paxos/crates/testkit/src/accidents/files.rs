@@ -52,6 +52,14 @@ pub(super) fn copy(from: &Path, to: &Path) {
     }
 }
 
+fn has_only_locks(path: &Path) -> bool {
+    if path.is_dir() {
+        return entries(path).iter().all(|entry| has_only_locks(entry));
+    }
+    // That of a log shows that the node has run.
+    path.to_string_lossy().to_lowercase().ends_with("lock") && !path.ends_with("leveldb/LOCK")
+}
+
 fn remove(path: &Path) {
     let _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
 }
@@ -75,7 +83,7 @@ impl Accident {
             Self::Truncated | Self::Flipped => has_bytes,
             Self::MountPoint => path.is_dir(),
             // A directory with nothing but a lock is a new one.
-            Self::OnlyOneLeft => !path.to_string_lossy().ends_with("lock"),
+            Self::OnlyOneLeft => !has_only_locks(path),
         }
     }
 
@@ -156,6 +164,7 @@ impl Damage {
     pub(super) fn put_back(&self) {
         for (number, path) in self.saved.iter().enumerate() {
             remove(path);
+            let _ = path.parent().map(fs::create_dir_all);
             let _ = fs::rename(self.aside.join(number.to_string()), path);
         }
     }

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fs,
     ops::RangeInclusive,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
@@ -12,6 +12,7 @@ use std::{
 
 use tempfile::TempDir;
 
+use super::files::Damage;
 use crate::{HOST, Processes, TIMEOUT, eventually, free_ports, http};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -33,6 +34,12 @@ pub struct Program {
     pub command: Box<dyn Fn() -> Command>,
     /// Further flags of `serve`.
     pub flags: &'static str,
+    /// The first words of the paths in the data directory that belong to a state on disk, separated by spaces.
+    pub state: &'static str,
+    /// Whether that state has each write by the time it is acknowledged.
+    pub writes_through: bool,
+    /// What the manual tells an operator to do to a data directory before putting a file back.
+    pub prepare_put_back: fn(&Path),
     /// The flag of the clients' port.
     pub listen: &'static str,
     /// Whether the subcommands connect to that port, and not to the HTTP port.
@@ -47,7 +54,7 @@ pub(super) struct Nodes<'a> {
     program: &'a Program,
     origin: Origin,
     backend: &'a str,
-    victim: usize,
+    pub(super) victim: usize,
     /// For each node, those of its clients, its peers and HTTP.
     ports: Vec<u16>,
     /// The flags of each node's first start, which it keeps.
@@ -169,7 +176,62 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn directory(&self) -> PathBuf {
-        self.root.path().join(self.victim.to_string())
+        self.directory_of(self.victim)
+    }
+
+    pub(super) fn directory_of(&self, node: usize) -> PathBuf {
+        self.root.path().join(node.to_string())
+    }
+
+    /// Whether a kind of file belongs to the state.
+    pub(super) fn is_state(&self, kind: &str) -> bool {
+        kind.starts_with(self.program.state)
+    }
+
+    /// Whether anything but the node's log has its latest writes.
+    pub(super) fn has_second_copy(&self) -> bool {
+        self.origin != Origin::Alone || self.program.writes_through
+    }
+
+    pub(super) fn put_back(&self, node: usize, damage: &Damage) {
+        (self.program.prepare_put_back)(&self.directory_of(node));
+        damage.put_back();
+    }
+
+    /// Trims the logs of all three nodes, so that only their states have the data, and stops them.
+    pub(super) fn stop_all(&mut self, is_graceful: bool) {
+        for _ in 0..2 {
+            self.verify();
+            for node in 1..=3 {
+                self.increment(node);
+                self.administer(node, "snapshot save");
+            }
+        }
+        self.verify();
+        for node in 1..=3 {
+            if is_graceful {
+                self.running.wait(node);
+            } else {
+                self.running.kill(node);
+            }
+        }
+    }
+
+    pub(super) fn start_all(&mut self) {
+        (1..=3).for_each(|node| self.start(node, self.flags[&node].clone()));
+    }
+
+    /// Kills each node once it has opened its state.
+    pub(super) fn run_all_briefly(&mut self) {
+        self.start_all();
+        for node in 1..=3 {
+            eventually("a start or a refusal", || {
+                let log = self.running.log(node);
+                let has_run = log.contains("group started") || self.running.has_exited(node);
+                has_run.then_some(()).ok_or(log)
+            });
+        }
+        (1..=3).for_each(|node| self.running.kill(node));
     }
 
     /// Since the last start.
