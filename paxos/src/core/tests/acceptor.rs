@@ -112,6 +112,9 @@ fn only_its_holder_can_shorten_a_grant() {
     assert_eq!(base.bound_until(Some(HIGHER)), Some(Time::at(LEASE * 2)));
     base.release_grant(Some(LOWER));
     assert_eq!(base.bound_until(Some(HIGHER)), None);
+    base.grant(HIGHER, LEASE);
+    base.release_grant(Some(LOWER));
+    assert_eq!(base.bound_until(Some(LOWER)), Some(Time::at(LEASE * 2)));
 }
 
 #[test]
