@@ -151,13 +151,16 @@ fn is_majority(cluster: &Cluster<'_>, group: usize, nodes: &[usize]) -> bool {
         && oracle.proposed_memberships().all(|next| is_quorum(&next))
 }
 
-/// Whether `witness` has skipped ahead while those of `nodes` that have data were being rebuilt from a snapshot. A
+/// Whether `witness` has skipped ahead while those of `nodes` that have data were being rebuilt from a peer's snapshot. A
 /// witness cannot wait for a rebuild, because writes need its vote meanwhile. So only a failed node has the skipped entries.
 fn has_outrun_rebuild(cluster: &Cluster<'_>, group: usize, witness: &Node, nodes: &[usize]) -> bool {
-    let restored_at = |node: &Node| node.instance(group).map_or(Slot::ZERO, Instance::restored_at);
+    // A start from a node's own snapshot is neither a rebuild nor a skip, and a crash may have undone an installation.
+    let skipped_to = |node: &Node| {
+        let installed = cluster.groups[group].installed.get(&node.id()).copied().unwrap_or_default();
+        installed.min(node.instance(group).map_or(Slot::ZERO, Instance::restored_at))
+    };
     let is_outrun = |node: &Node| {
-        restored_at(node) > Slot::ZERO
-            && node.status(group).is_some_and(|it| it.chosen < restored_at(witness))
+        skipped_to(node) > Slot::ZERO && node.status(group).is_some_and(|it| it.chosen < skipped_to(witness))
     };
     let mut with_data = nodes.iter().map(|node| &cluster.nodes[*node]).filter(|it| !it.hardware.is_witness());
     witness.hardware.is_witness() && with_data.all(is_outrun)

@@ -38,6 +38,8 @@ pub(crate) struct Group {
     pub(super) stored: Slot,
     /// The slot of the latest membership that each node has ever stored as chosen.
     pub(crate) stored_memberships: BTreeMap<NodeId, Slot>,
+    /// The slot of the last snapshot that each node has installed from a peer, also before a restart.
+    pub(crate) installed: BTreeMap<NodeId, Slot>,
 
     pub(super) observer: Observer,
     /// Digests may differ, now and in reports that are still around.
@@ -61,6 +63,7 @@ impl Group {
             promotions: Promotions::default(),
             stored: Slot::ZERO,
             stored_memberships: BTreeMap::new(),
+            installed: BTreeMap::new(),
 
             observer: Observer::default(),
             has_had_altered_replica: false,

@@ -190,6 +190,7 @@ impl Monitor {
                 coverage.record_if(self.installed.0 > self.machine.applied, Event::InstallOvertaken);
                 self.emitted = *upto;
                 self.installed = (*upto, cx.world.events);
+                cx.group.installed.insert(id, *upto);
             }
             Output::Load { .. } => coverage.record(Event::Loaded),
             Output::ReadReady { slot, .. } => {
