@@ -13,12 +13,19 @@ use super::sample::Sample;
 use crate::{
     service,
     state_machine::{ApplyCommand, Chosen, DigestSource, StateMachine},
-    support::unwind::caught,
+    support::{hash::mix, unwind::caught},
     types::Slot,
 };
 
-/// A snapshot precedes each of this many runs with commands, and then those whose number is a power of two.
-const FIRST_RUNS: usize = 12;
+/// A round trip through a snapshot may change what a later command does, so one precedes every run with commands, as far as
+/// this many bytes allow. Each run adds to them, which spreads further round trips over a long test.
+const BUDGET_BYTES: u64 = 256 << 10;
+const BUDGET_BYTES_PER_RUN: u64 = 128;
+/// What opening a machine costs, as bytes of a snapshot.
+const OPEN_BYTES: u64 = 256;
+const OPEN_DATABASE_BYTES: u64 = 16 << 10;
+/// Whatever it costs, a round trip precedes this many runs, and those whose number is a power of two.
+const FIRST_RUNS: u64 = 12;
 
 pub(super) type Open<'a> = dyn Fn() -> Result<Box<dyn StateMachine>, String> + 'a;
 
@@ -26,7 +33,8 @@ pub(super) struct Replay<'a> {
     open: &'a Open<'a>,
     machine: Box<dyn StateMachine>,
     uses_snapshots: bool,
-    runs: usize,
+    runs: u64,
+    spent_bytes: u64,
 }
 
 impl<'a> Replay<'a> {
@@ -35,7 +43,7 @@ impl<'a> Replay<'a> {
         if machine.reaches() > Slot::ZERO {
             return Err("a new directory does not give an empty state".into());
         }
-        Ok(Self { open, machine, uses_snapshots, runs: 0 })
+        Ok(Self { open, machine, uses_snapshots, runs: 0, spent_bytes: 0 })
     }
 
     /// How two replays of `log` differ, of which one goes through snapshots.
@@ -67,7 +75,8 @@ impl<'a> Replay<'a> {
             && chosen.commands.iter().any(|command| service::payload(&command.payload).is_some())
         {
             self.runs += 1;
-            if self.runs <= FIRST_RUNS || self.runs.is_power_of_two() {
+            let is_affordable = self.spent_bytes <= BUDGET_BYTES + self.runs * BUDGET_BYTES_PER_RUN;
+            if is_affordable || self.runs <= FIRST_RUNS || self.runs.is_power_of_two() {
                 self.go_through_snapshot()?;
                 before = compute(self.machine.freeze_digest())
                     .map(|digest| (digest, self.machine.freeze_digest()));
@@ -85,11 +94,15 @@ impl<'a> Replay<'a> {
     /// Does nothing if the machine has no snapshots.
     pub(super) fn go_through_snapshot(&mut self) -> Result<(), String> {
         let upto = self.machine.applied();
+        let open_bytes = if self.machine.persistent().is_some() { OPEN_DATABASE_BYTES } else { OPEN_BYTES };
+        // With a regular distance, the round trips could always miss the same step of a test's loop.
+        self.spent_bytes += mix(self.runs, 0) % (2 * open_bytes);
         let source = (upto > Slot::ZERO).then(|| caught("snapshot panicked", || self.machine.snapshot()));
         let Some(Ok(Ok(source))) = source else { return Ok(()) };
         caught("the snapshot or its restore panicked", || {
             let mut bytes = Vec::new();
             source.write_to(&mut bytes).map_err(|error| error.to_string())?;
+            self.spent_bytes += bytes.len() as u64;
             self.machine = (self.open)()?;
             self.machine
                 .restore(upto, &mut &bytes[..])

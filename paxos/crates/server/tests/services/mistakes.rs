@@ -170,6 +170,56 @@ async fn a_state_that_shares_data_with_its_clones_fails_the_test() {
     cluster.handle().call(&()).await.unwrap();
 }
 
+/// Like a `Slab`, it reuses the key that was freed last, but forgets that order in a snapshot.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Seats {
+    taken: [bool; 3],
+    #[serde(skip)]
+    freed: Vec<usize>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Seating {
+    Take,
+    Free(usize),
+    Wait,
+}
+
+impl TypedStateMachine for Seats {
+    type Command = Seating;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, command: Seating) {
+        match command {
+            Seating::Take => {
+                let seat = self.freed.pop().or_else(|| self.taken.iter().position(|is_taken| !is_taken));
+                self.taken[seat.unwrap()] = true;
+            }
+            Seating::Free(seat) => {
+                self.taken[seat] = false;
+                self.freed.push(seat);
+            }
+            Seating::Wait => {}
+        }
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "a later replay that went through snapshots")]
+async fn a_state_that_behaves_differently_after_a_round_trip_at_one_late_point_fails_the_test() {
+    use Seating::{Free, Take, Wait};
+
+    let cluster = Cluster::start(Seats::default()).await;
+    let handle = cluster.handle();
+    for command in (0..70).map(|_| Wait).chain([Take, Take, Free(0), Free(1), Take]) {
+        handle.call(&command).await.unwrap();
+    }
+}
+
 #[test]
 fn the_wrong_command_is_found_among_concurrent_ones() {
     let message = failure(async |cluster| {
