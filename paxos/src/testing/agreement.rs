@@ -27,7 +27,7 @@ use crate::{
     recovery::poison::scope,
     service::{self, Machine},
     sessions::Answer,
-    state_machine::{ApplyCommand, Chosen, StateMachine},
+    state_machine::{ApplyCommand, Chosen, Digests, StateMachine},
     support::unwind::{caught, lock},
     typed,
     types::Slot,
@@ -203,6 +203,12 @@ impl Record {
         };
         Some(Mismatch { after, at: last, text: text? })
     }
+}
+
+/// The digest that covers the order of collections, or 0 for a machine that has none. The Rust types decide which orders count,
+/// so it is comparable only within one release.
+pub const fn strict_digest(digests: Digests) -> u64 {
+    digests.strict
 }
 
 /// The order of elements is ignored, because a reply may hold a hash set.

@@ -11,10 +11,11 @@ use std::{
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use paxos::{
-    Group, NodeId,
+    Group, NodeId, Slot, StateMachine,
     node::Config,
     plugins::Plugins,
     service::{Error, Handle, Machine, Replica},
+    testing::agreement::strict_digest,
     typed::{Service, TypedStateMachine, decode_command},
 };
 
@@ -105,7 +106,7 @@ impl<S: Service> Release<S> {
     async fn restart(&self, cluster: &mut Cluster<impl Service>, node: u64) -> Checked<Replica<S>> {
         let started = AssertUnwindSafe(cluster.restart_with(node, &*self.open)).catch_unwind().await;
         let replica = started.map_err(|panic| panic.downcast_ref::<String>().cloned().unwrap_or_default())?;
-        compare(cluster).await.map(|()| replica)
+        self.compare(cluster).await.map(|()| replica)
     }
 
     /// Restarts `node` with this release, from a snapshot of its own. Then it leads, and sends the commands that need at most
@@ -145,7 +146,7 @@ impl<S: Service> Release<S> {
             std::iter::repeat_n(commands, MIN_COMMANDS.div_ceil(self.commands.len())).flatten()
         {
             let error = handle.call(command).await.err();
-            compare(cluster).await?;
+            self.compare(cluster).await?;
             match error {
                 None => {}
                 Some(Error::ReplyLost) => {
@@ -156,8 +157,38 @@ impl<S: Service> Release<S> {
         }
         for client in self.clients.iter().filter(|_| S::VERSION <= version) {
             let outcome = client(handle.clone()).await;
-            compare(cluster).await?;
+            self.compare(cluster).await?;
             outcome.map_err(|error| format!("a client fails: {error}"))?;
+        }
+        Ok(())
+    }
+
+    /// Also compares the order of collections. The Rust types decide which orders count, so if the nodes disagree, this release
+    /// loads all their states and decides.
+    async fn compare(&self, cluster: &Cluster<impl Service>) -> Checked {
+        compare(cluster).await?;
+        let (_, orders) = inspect_all(cluster, order_of).await?;
+        // A release with its own digest compares no order.
+        if orders.into_iter().filter(|order| *order != 0).collect::<BTreeSet<_>>().len() <= 1 {
+            return Ok(());
+        }
+        let (slot, snapshots) = inspect_all(cluster, snapshot_of).await?;
+        let mut orders = BTreeSet::new();
+        for snapshot in snapshots {
+            let directory =
+                tempfile::tempdir().map_err(|error| format!("cannot create a directory: {error}"))?;
+            let mut machine = (self.open)(directory.path())
+                .map_err(|error| format!("cannot open an empty state: {error}"))?;
+            // The steps that transfer a snapshot report it if this release must be able to load this one.
+            if machine.restore(slot, &mut snapshot.as_slice()).is_ok() {
+                orders.extend(order_of(&machine));
+            }
+        }
+        if orders.len() > 1 {
+            return Err("the replicas' states differ in the order of a collection. Until the new version is active, both \
+                        releases must keep the same order; a hashed collection has none, so do not make it an ordered one \
+                        without sorting it"
+                .into());
         }
         Ok(())
     }
@@ -173,7 +204,7 @@ impl<S: Service> fmt::Debug for Release<S> {
 /// each mixed state. Finally, `new` replays a log of `old` from its start.
 ///
 /// The error names the step at which a node has halted or not started, a command has failed, or the replicas' states have
-/// differed. Both releases need at least one command. The check waits up to two minutes for timers, so pause the clock or use
+/// differed, if only in the order of a collection. Both releases need at least one command. The check waits up to two minutes for timers, so pause the clock or use
 /// short deadlines.
 pub async fn check_upgrade<Old: Service, New: Service>(
     old: Release<Old>,
@@ -280,21 +311,44 @@ async fn save_snapshots(cluster: &Cluster<impl Service>) -> Checked {
     Ok(())
 }
 
-/// Waits until the running nodes are at the same slot, and compares their digests.
-async fn compare(cluster: &Cluster<impl Service>) -> Checked {
-    let digests = async || {
+/// Waits until the running nodes are at the same slot, and `inspect` succeeds on each.
+async fn inspect_all<T: Send + 'static>(
+    cluster: &Cluster<impl Service>,
+    inspect: fn(&dyn StateMachine) -> Option<T>,
+) -> Checked<(Slot, Vec<T>)> {
+    let attempt = async || {
         let mut slots = BTreeSet::new();
-        let mut digests = BTreeSet::new();
+        let mut results = Vec::new();
         for group in cluster.groups().into_values() {
             group.read_barrier().await.ok()?;
-            let (slot, source) =
-                group.inspect_any(|machine| (machine.applied(), machine.freeze_digest())).await.ok()?;
+            let inspected = group.inspect_any(move |machine| (machine.applied(), inspect(machine)));
+            let (slot, result) = inspected.await.ok()?;
             slots.insert(slot);
-            digests.extend(source.map(|source| source.compute(&|| false)).transpose().ok()?);
+            results.push(result?);
         }
-        (slots.len() == 1).then_some(digests)
+        let slot = slots.pop_first()?;
+        slots.is_empty().then_some((slot, results))
     };
-    match eventually(cluster, "the nodes do not catch up", digests).await?.len() {
+    eventually(cluster, "the nodes do not catch up", attempt).await
+}
+
+fn order_of(machine: &dyn StateMachine) -> Option<u64> {
+    machine.freeze_digest()?.compute_all(&|| false).ok().map(strict_digest)
+}
+
+fn snapshot_of(machine: &dyn StateMachine) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    machine.snapshot().ok()?.write_to(&mut bytes).ok()?;
+    Some(bytes)
+}
+
+/// Compares the digests that all releases share, which ignore the order of collections.
+async fn compare(cluster: &Cluster<impl Service>) -> Checked {
+    let (_, digests) = inspect_all(cluster, |machine| {
+        machine.freeze_digest().map(|source| source.compute(&|| false)).transpose().ok()
+    })
+    .await?;
+    match digests.into_iter().flatten().collect::<BTreeSet<_>>().len() {
         0 => Err("the service has no digest, so its replicas cannot be compared".into()),
         1 => Ok(()),
         _ => Err("the replicas' states differ. Until the new version is active, both releases must execute each command \

@@ -1,6 +1,9 @@
 //! Each way in which the manual changes a running service, and the mistakes next to it.
 
-use std::{collections::VecDeque, time::SystemTime};
+use std::{
+    collections::{BTreeSet, HashSet, VecDeque},
+    time::SystemTime,
+};
 
 use paxos::{
     service::{self, Feed, FeedError, Machine, Position},
@@ -10,7 +13,7 @@ use paxos_server::{
     sql::{Outcome, SqlMachine, SqlService, Transaction, sqlx},
     testing::{Cluster, Release, check_upgrade},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// Defines the types `State` and `Command` of a release. `apply` has the arms for its commands.
 macro_rules! release {
@@ -224,6 +227,48 @@ async fn a_change_that_shows_only_at_the_start_of_the_log_is_found() {
         apply(state) { Command::Push { item } => state.items.push(item + u64::from(state.items.is_empty())) }
     }
     assert_fails(upgrade::<State>(vec![Command::Push { item: 1 }]).await, "replays the old log");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_that_orders_a_queue_differently_is_found() {
+    release! {
+        version 2, new None,
+        state { items: Vec<u64> }
+        commands { Push { item: u64 } }
+        apply(state) { Command::Push { item } => state.items.insert(0, item) }
+    }
+    assert_fails(upgrade::<State>(vec![Command::Push { item: 1 }]).await, "order of a collection");
+}
+
+/// Keeps each number once, in the collection `C`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Seen<C>(C);
+
+impl<C> TypedStateMachine for Seen<C>
+where
+    C: Clone + Extend<u64> + IntoIterator<Item = u64> + Serialize + DeserializeOwned + Send + 'static,
+{
+    type Command = u64;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, number: u64) {
+        if !self.0.clone().into_iter().any(|seen| seen == number) {
+            self.0.extend([number]);
+        }
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hashed_collection_may_become_a_sorted_one_but_not_one_in_insertion_order() {
+    let hashed = || Release::in_memory(Seen(HashSet::new()), 0..16);
+    let sorted = Release::in_memory(Seen(BTreeSet::new()), 0..16);
+    assert_eq!(Box::pin(check_upgrade(hashed(), sorted)).await, Ok(()));
+    let inserted = Release::in_memory(Seen(Vec::new()), 0..16);
+    assert_fails(Box::pin(check_upgrade(hashed(), inserted)).await, "order of a collection");
 }
 
 /// A lease that ends by its timer or with its token, and then counts `STEP`.
