@@ -267,6 +267,28 @@ fn retention_deletes_only_behind_an_intact_base() {
 }
 
 #[test]
+fn a_follower_records_its_adoption_and_the_leader_uploads_a_base_after_it() {
+    let s3 = S3::start();
+    let cluster = Cluster::start(3, &s3.with(&["--archive", URL, FAST]));
+    let leader = cluster.leader();
+    let follower = leader % 3 + 1;
+    write(&cluster, leader, 0..5);
+    let before = archived(&cluster, leader);
+    eventually("an adoption", || {
+        redis::cmd("KV.MEMBER").arg("ADOPT").arg(leader).exec(&mut cluster.connect(follower))
+    });
+    eventually("a base after the dispute", || {
+        let group = listed(&s3);
+        let end = group["disputes"][0]["last"].as_u64();
+        let base = group["bases"].as_array().and_then(|bases| bases.last()?.as_u64());
+        let is_settled = group["disputes"][0]["node"] == follower && end >= before.as_u64() && base >= end;
+        if is_settled { Ok(()) } else { Err(group) }
+    });
+    archived(&cluster, cluster.leader());
+    kvstore(&s3.with(&["archive", "verify", URL])).unwrap();
+}
+
+#[test]
 fn a_node_with_a_wrong_key_uploads_nothing_and_keys_can_be_rotated() {
     let s3 = S3::start();
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -4,6 +4,7 @@ use paxos::{GroupId, Slot};
 use serde::Serialize;
 
 use super::{
+    disputes::{Disputes, Mark},
     error::{Error, Result},
     object::Object,
     segment::Skips,
@@ -20,6 +21,7 @@ pub(crate) struct Catalog {
     /// The group was still at its last restorable slot at this time.
     pub(super) idle_until: u64,
     pub(super) skips: Skips,
+    pub disputes: Disputes,
 }
 
 /// Slots and times that can all be restored. The bounds are inclusive.
@@ -68,9 +70,15 @@ pub(crate) struct Plan {
     /// The entries up to this one precede `until`, whatever times they have.
     pub(super) confirmed: Slot,
     pub(super) skips: Skips,
+    pub(super) disputes: Disputes,
 }
 
 impl Plan {
+    /// Whether the base is from a replica that may have been wrong.
+    pub(crate) fn has_suspect_base(&self) -> bool {
+        self.disputes.is_suspect(Mark::of(&self.base))
+    }
+
     /// About how many stored bytes will be read.
     pub(crate) fn bytes(&self) -> u64 {
         let whole = self.segments.iter().take_while(|segment| segment.time <= self.until).count();
@@ -85,7 +93,26 @@ impl Catalog {
         segments: Vec<Object>,
         recorded_gaps: Vec<Object>,
     ) -> Self {
-        Self { group, bases, segments, recorded_gaps, idle_until: 0, skips: Skips::default() }
+        Self {
+            group,
+            bases,
+            segments,
+            recorded_gaps,
+            idle_until: 0,
+            skips: Skips::default(),
+            disputes: Disputes::default(),
+        }
+    }
+
+    /// Omits the suspect bases to which the log leads from an earlier one. The others are the only way to their slots.
+    pub(super) fn omit_suspect_bases(&mut self) {
+        let mut kept: Vec<Object> = Vec::new();
+        for base in &self.bases {
+            let is_omitted = self.disputes.is_suspect(Mark::of(base))
+                && kept.last().is_some_and(|earlier| self.reach(earlier).last >= base.last);
+            kept.extend((!is_omitted).then_some(*base));
+        }
+        self.bases = kept;
     }
 
     pub(super) fn segments_after(&self, slot: Slot) -> &[Object] {
@@ -168,6 +195,7 @@ impl Catalog {
             until,
             confirmed: Slot::ZERO,
             skips: self.skips.clone(),
+            disputes: self.disputes.clone(),
         })
     }
 
@@ -261,6 +289,15 @@ mod tests {
             let error = catalog.plan(target).unwrap_err().to_string();
             assert!(error.contains(why), "{target:?}: {error}");
         }
+    }
+
+    #[test]
+    fn a_suspect_base_is_used_only_where_no_earlier_one_leads() {
+        let mut catalog = catalog(&[2, 6, 20], &[(1, 9), (18, 25)], &[(10, 17)]);
+        catalog.disputes.suspected.insert((Mark { node: NodeId(1), slot: Slot(22), time: 220 }, Slot(4)));
+        catalog.omit_suspect_bases();
+        let plans = [Target::Slot(Slot(8)), Target::Latest].map(|target| catalog.plan(target).unwrap());
+        assert_eq!(plans.map(|plan| (plan.base.last.0, plan.has_suspect_base())), [(2, false), (20, true)]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use paxos::Slot;
 
 use super::{
     catalog::Plan,
+    disputes::{Disputes, Mark},
     error::{Error, Result},
     history::History,
     object::Object,
@@ -25,6 +26,7 @@ pub(crate) struct Entries {
     downloads: VecDeque<Pending<Result<Segment>>>,
     current: Option<(Object, Segment)>,
     skips: Skips,
+    disputes: Disputes,
     done: Slot,
     last: Slot,
     until: u64,
@@ -42,6 +44,7 @@ impl Entries {
             downloads: VecDeque::new(),
             current: None,
             skips: plan.skips.clone(),
+            disputes: plan.disputes.clone(),
             done: plan.base.last,
             last: plan.last,
             until: plan.until,
@@ -67,7 +70,12 @@ impl Entries {
         let (object, segment) = self.current.insert(current);
         let malformed = || Error::Damaged(self.history.url(object), format!("slot {slot} is malformed"));
         let entry = segment.find(|entry| entry.slot == slot).ok_or_else(malformed)?;
-        Ok(self.skips.correct(&segment.header.skips, entry))
+        let mut entry = self.skips.correct(&segment.header.skips, entry);
+        // A digest has no time of its own, so it counts as the earliest of its slot.
+        let is_suspect = self.disputes.is_suspect(Mark { node: object.node, slot, time: 0 });
+        entry.digest.take_if(|_| is_suspect);
+        entry.is_disputed = is_suspect || self.disputes.ends_at(slot);
+        Ok(entry)
     }
 
     /// The first readable segment that contains `slot`. Those before it end no later, so they are not needed.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     catalog::Catalog,
+    disputes::Disputes,
     error::{Error, Result},
     object::{Kind, Object},
     segment,
@@ -160,6 +161,15 @@ impl History {
         Ok(Catalog::new(group, list(Kind::Base)?, list(Kind::Segment)?, list(Kind::Gap)?))
     }
 
+    pub(super) fn disputes(&self, group: GroupId) -> Result<Disputes> {
+        let suspected = self.list(group, Kind::Suspected, Slot::ZERO)?;
+        // Few groups have ever had one, and their leaders ask often.
+        if suspected.is_empty() {
+            return Ok(Disputes::default());
+        }
+        Ok(Disputes::of(&suspected, &self.list(group, Kind::Cleared, Slot::ZERO)?))
+    }
+
     /// One for each group.
     pub(crate) fn catalogs(&self) -> Result<Vec<Catalog>> {
         let catalogs = self.manifest.groups.iter().map(|group| self.catalog(*group));
@@ -167,6 +177,8 @@ impl History {
         for catalog in &mut catalogs {
             catalog.skips = self.latest_skips(catalog)?;
             catalog.bases = self.without_overruled(&catalog.bases, &catalog.skips)?;
+            catalog.disputes = self.disputes(catalog.group)?;
+            catalog.omit_suspect_bases();
         }
         let mut segments: Vec<_> = catalogs.iter().flat_map(|catalog| &catalog.segments).collect();
         segments.sort_unstable_by_key(|segment| segment.time);

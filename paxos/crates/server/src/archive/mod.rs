@@ -11,6 +11,7 @@ mod backup;
 mod catalog;
 mod chronology;
 mod config;
+mod disputes;
 mod entries;
 mod error;
 #[cfg(all(fuzzing, feature = "archive"))]

@@ -15,6 +15,9 @@ pub(super) enum Kind {
     Segment,
     /// Records that an uploader had trimmed these slots before it could upload them.
     Gap,
+    /// The start and the end of a [dispute](super::disputes).
+    Suspected,
+    Cleared,
 }
 
 impl Kind {
@@ -23,6 +26,8 @@ impl Kind {
             Self::Base => "base",
             Self::Segment => "log",
             Self::Gap => "gap",
+            Self::Suspected => "suspected",
+            Self::Cleared => "cleared",
         };
         format!("{group}/{name}")
     }
@@ -37,7 +42,8 @@ pub(crate) struct Object {
     pub last: Slot,
     /// The uploader had applied `last` by this time.
     pub time: u64,
-    /// The uploader. It is part of the name, so that two uploaders never write the same object.
+    /// The uploader. It is part of the name, so that two uploaders never write the same object. For an end of a
+    /// dispute, which has no content, it is the replica in question.
     pub node: NodeId,
     /// The stored size.
     pub bytes: u64,
@@ -52,8 +58,10 @@ impl Object {
     pub(super) fn file_name(&self) -> String {
         let Self { first, last, time, node, .. } = *self;
         match self.kind {
-            Kind::Base => format!("{}-{time}-{node}", Self::prefix(last)),
-            Kind::Segment | Kind::Gap => format!("{}-{first:020}-{time}-{node}", Self::prefix(last)),
+            Kind::Base | Kind::Cleared => format!("{}-{time}-{node}", Self::prefix(last)),
+            Kind::Segment | Kind::Gap | Kind::Suspected => {
+                format!("{}-{first:020}-{time}-{node}", Self::prefix(last))
+            }
         }
     }
 

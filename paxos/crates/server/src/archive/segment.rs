@@ -21,6 +21,8 @@ use paxos::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::disputes::Mark;
+
 const IS_SKIPPED: u8 = 1;
 const IS_NEXT: u8 = 2;
 const MAX_HEADER_BYTES: u32 = 16 << 20;
@@ -45,6 +47,8 @@ pub(crate) struct Entry {
     pub skipped: Vec<ApplyCommand>,
     /// Of the state after this entry.
     pub digest: Option<Digest>,
+    /// The group may have served another state at this slot than a replay gives.
+    pub is_disputed: bool,
 }
 
 /// The commands that a group has agreed to skip, as far as an uploader knew. A forced skip may overrule an uploader
@@ -69,6 +73,36 @@ impl Skips {
     }
 }
 
+/// What the uploaders so far have learned from the comparisons of their group. Each passes it on to the next.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Checks {
+    /// The slot and the time at which each replica was last seen to equal a quorum.
+    agreed: BTreeMap<NodeId, (Slot, u64)>,
+    /// A base before this slot is to be followed by a new one.
+    pub(super) renew_from: Slot,
+}
+
+impl Checks {
+    pub(super) fn agree(&mut self, Mark { node, slot, time }: Mark) {
+        let last = self.agreed.entry(node).or_default();
+        *last = (slot, time).max(*last);
+    }
+
+    pub(super) fn agreement(&self, node: NodeId) -> Option<Mark> {
+        self.agreed.get(&node).map(|&(slot, time)| Mark { node, slot, time })
+    }
+
+    /// The slot of a replica's last agreement, or zero unless that is known to precede `mark`.
+    pub(super) fn agreed_before(&self, mark: Mark) -> Slot {
+        self.agreement(mark.node).filter(|agreed| *agreed < mark).map_or(Slot::ZERO, |agreed| agreed.slot)
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        other.agreed.iter().for_each(|(&node, &(slot, time))| self.agree(Mark { node, slot, time }));
+        self.renew_from = self.renew_from.max(other.renew_from);
+    }
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Header {
     #[serde(default)]
@@ -84,6 +118,9 @@ pub(super) struct Header {
     pub(super) chosen_at: u64,
     #[serde(default)]
     pub(super) interval: u64,
+    /// `None` from releases up to 0.2.5, which record no disputes.
+    #[serde(default)]
+    pub(super) checks: Option<Checks>,
 }
 
 pub(super) fn write_header(to: &mut impl Write, header: &impl Serialize) -> io::Result<()> {
@@ -195,6 +232,7 @@ impl Iterator for Segment {
             commands,
             skipped,
             digest: self.header.digests.get(&slot).copied(),
+            is_disputed: false,
         })
     }
 }

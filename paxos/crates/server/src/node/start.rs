@@ -287,8 +287,8 @@ impl Start<'_> {
         let is_provisional = Box::new(move || !state.borrow().may_archive());
         let backups = Arc::clone(&setup.backups);
         let time_of = Box::new(move |command: &ApplyCommand| backups.time_of(command));
-        let archiver =
-            Archiver::new(store, &setup.config.archive, described, node, platform, is_provisional, time_of);
+        let settings = (&setup.config.archive, &*setup.config.data_dir);
+        let archiver = Archiver::new(store, settings, described, node, platform, is_provisional, time_of);
         let _ = local.context.archiver.set(archiver);
         Ok(())
     }

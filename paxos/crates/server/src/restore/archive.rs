@@ -138,6 +138,10 @@ impl Archive {
             replay.push(first_commands(next.context("the next slot is not in the archive")?, count)?)?;
         }
         let (opened, replayed) = replay.finish()?;
+        replayed.ensure_matches()?;
+        if target(position, time) == Target::Latest && !catalog.disputes.are_settled_by(&plan.base) {
+            replayed.ensure_undisputed()?;
+        }
         Ok((opened, Replayed { is_next_late, anachronism, ..replayed }, next_time))
     }
 
@@ -157,8 +161,7 @@ impl Archive {
         loop {
             let mut progress =
                 Progress::begin(startup, format!("replaying the archive of group {group}"), plan.bytes());
-            let error = match Replay::start(&self.history, &plan.base, machines, self.scrutiny, &mut progress)
-            {
+            let error = match Replay::start(&self.history, &plan, machines, self.scrutiny, &mut progress) {
                 Ok(replay) => return Ok((replay, plan, progress)),
                 Err(error) => error,
             };

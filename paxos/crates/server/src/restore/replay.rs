@@ -1,16 +1,17 @@
 //! Applies one group's base and entries to a state machine, and compares its digests with the recorded ones.
 
 use std::{
+    fmt,
     io::{self, Read},
     mem,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use paxos::{ApplyCommand, Chosen, GroupId, Slot, StateMachine};
 
 use crate::{
-    archive::{Anachronism, Base, Digest, Entries, Entry, History, Object, Plan},
+    archive::{Anachronism, Base, Digest, Entries, Entry, History, Plan},
     platform::Progress,
 };
 
@@ -21,6 +22,7 @@ const RUN_BYTES: usize = 1 << 20;
 const CHECKPOINT_BYTES: u64 = 256 << 20;
 /// A digest that takes no longer than this is never left out.
 const CHEAP_DIGEST: Duration = Duration::from_millis(10);
+const USUAL_CAUSES: &str = "either the state machine is not deterministic, or it has changed, and the release that wrote the archive is needed";
 
 /// Creates a program's state machines.
 pub(crate) trait Machines {
@@ -51,7 +53,7 @@ impl<M: StateMachine, F: FnMut(GroupId) -> io::Result<M>> Machines for OpenedBy<
 /// Which recorded digests are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scrutiny {
-    /// All of them, and any difference is an error.
+    /// All of them, and no upgrade excuses a difference.
     Verify,
     /// As many as take a tenth of the time, since a digest may scan the whole state. A difference is only a
     /// warning if an upgrade may have caused it.
@@ -76,6 +78,26 @@ pub(crate) struct Replayed {
     pub anachronism: Option<Anachronism>,
     /// Set if the commands were first executed by another version of the machine's interpreter.
     pub reinterpreted: Option<Reinterpreted>,
+    /// Replicas may have differed from this slot on, and no digest since shows that the cluster has served the replayed state.
+    pub disputed: Option<Slot>,
+    /// The first of the digests that have differed since the last match.
+    pub difference: Option<Difference>,
+    /// The first digest that has differed although a later one matches, so its uploader was wrong.
+    pub overruled: Option<Difference>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Difference {
+    slot: Slot,
+    actual: u64,
+    recorded: u64,
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { slot, actual, recorded } = self;
+        write!(f, "the digest at slot {slot} is {actual:016x}, but the cluster recorded {recorded:016x}")
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +114,29 @@ impl Replayed {
         self.reinterpreted.is_some_and(|it| it.right_upto < self.slot)
     }
 
+    /// Fails if the state differs from the last digest that was compared.
+    pub(crate) fn ensure_matches(&self) -> Result<()> {
+        match (self.difference, self.disputed) {
+            (None, _) => Ok(()),
+            (Some(difference), None) => bail!("{difference}; {USUAL_CAUSES}"),
+            (Some(difference), Some(slot)) => bail!(
+                "{difference}; its replicas may have differed from slot {slot} on, and it has continued from a state that \
+                 the log does not give. Choose an earlier point, or one after the next base"
+            ),
+        }
+    }
+
+    /// Fails if a dispute leaves it open whether this is the state that the cluster has served.
+    pub(crate) fn ensure_undisputed(&self) -> Result<()> {
+        let Some(first) = self.disputed else { return Ok(()) };
+        bail!(
+            "its replicas may have differed from slot {first} on, and no later base or digest shows which state the \
+             cluster has kept; to accept the state that the log gives, restore to {}:{}",
+            self.group,
+            self.slot
+        )
+    }
+
     pub(crate) fn caveats(&self) -> impl Iterator<Item = String> + use<> {
         let reinterpreted = self.reinterpreted.map(|Reinterpreted { by, right_upto, differs_at }| {
             let first = right_upto.next();
@@ -102,7 +147,20 @@ impl Replayed {
             };
             format!("group {}: {by} has replayed commands that the cluster executed with another version: {finding}", self.group)
         });
-        self.time_caveat().into_iter().chain(reinterpreted)
+        let group = self.group;
+        let disputed = self.disputed.map(|first| {
+            format!(
+                "group {group}: its replicas may have differed from slot {first} on, so the cluster may have served \
+                 another state at slot {} than the log gives",
+                self.slot
+            )
+        });
+        let overruled = self.overruled.map(|difference| {
+            format!(
+                "group {group}: {difference}; a later one matches, so the state of its uploader was wrong"
+            )
+        });
+        self.time_caveat().into_iter().chain(reinterpreted).chain(disputed).chain(overruled)
     }
 
     fn time_caveat(&self) -> Option<String> {
@@ -130,19 +188,20 @@ pub(crate) struct Replay<M: Machines> {
     run_bytes: usize,
     bytes_since_checkpoint: u64,
     scrutiny: Scrutiny,
-    /// `None` once the digests have differed, after which they all would.
+    /// `None` once an upgrade may have made the digests differ, after which they all would.
     next_comparison: Option<Instant>,
 }
 
 impl<M: Machines> Replay<M> {
-    /// Loads a base into a new machine.
+    /// Loads the base of `plan` into a new machine.
     pub(crate) fn start(
         history: &History,
-        object: &Object,
+        plan: &Plan,
         machines: &mut M,
         scrutiny: Scrutiny,
         progress: &mut Progress,
     ) -> Result<Self> {
+        let object = &plan.base;
         let group = object.group;
         let slot = object.last;
         let mut base = history.base(object)?;
@@ -165,6 +224,9 @@ impl<M: Machines> Replay<M> {
                 is_next_late: false,
                 anachronism: None,
                 reinterpreted: None,
+                disputed: None,
+                difference: None,
+                overruled: None,
             },
             run: Vec::new(),
             run_bytes: 0,
@@ -173,6 +235,8 @@ impl<M: Machines> Replay<M> {
             next_comparison: Some(Instant::now()),
         };
         replay.compare(recorded)?;
+        replay.reached.ensure_matches()?;
+        replay.reached.disputed = plan.has_suspect_base().then_some(slot);
         Ok(replay)
     }
 
@@ -196,7 +260,7 @@ impl<M: Machines> Replay<M> {
     }
 
     pub(crate) fn push(&mut self, entry: Entry) -> Result<()> {
-        let Entry { slot, time, commands, skipped, digest, .. } = entry;
+        let Entry { slot, time, commands, skipped, digest, is_disputed, .. } = entry;
         ensure!(slot == self.reached.slot.next(), "slot {slot} follows slot {}", self.reached.slot);
         // The effect of a skip on the sessions is defined only for a run of one entry.
         if !skipped.is_empty() {
@@ -204,6 +268,7 @@ impl<M: Machines> Replay<M> {
         }
         self.reached.slot = slot;
         self.reached.time = time;
+        self.reached.disputed = self.reached.disputed.or_else(|| is_disputed.then_some(slot));
         self.reached.commands += commands.len() as u64;
         self.run_bytes += commands.iter().map(|command| command.payload.len()).sum::<usize>();
         self.run.extend(commands);
@@ -213,6 +278,7 @@ impl<M: Machines> Replay<M> {
         self.compare(digest)
     }
 
+    /// The result is right only if it passes [`Replayed::ensure_matches`].
     pub(crate) fn finish(mut self) -> Result<(M::Opened, Replayed)> {
         let digest = self.digest()?;
         Ok((self.opened, Replayed { digest, ..self.reached }))
@@ -262,13 +328,17 @@ impl<M: Machines> Replay<M> {
         let (Some(recorded), Some(due)) = (recorded, self.next_comparison) else { return Ok(()) };
         self.apply(Vec::new())?;
         let began = Instant::now();
-        if self.scrutiny == Scrutiny::Restore && began < due {
+        let is_in_doubt = self.reached.disputed.is_some() || self.reached.difference.is_some();
+        if self.scrutiny == Scrutiny::Restore && began < due && !is_in_doubt {
             return Ok(());
         }
         let Some(actual) = self.digest()? else { return Ok(()) };
         self.next_comparison = Some(due + 10 * began.elapsed().saturating_sub(CHEAP_DIGEST));
         if actual == recorded.value {
             self.reached.matched += 1;
+            self.reached.disputed = None;
+            let difference = self.reached.difference.take();
+            self.reached.overruled = self.reached.overruled.or(difference);
             self.reached.reinterpreted.iter_mut().for_each(|it| it.right_upto = self.reached.slot);
             return Ok(());
         }
@@ -277,14 +347,14 @@ impl<M: Machines> Replay<M> {
             self.next_comparison = None;
             return Ok(());
         }
-        let difference = format!(
-            "the digest at slot {} is {actual:016x}, but the cluster recorded {:016x}; either the state machine \
-             is not deterministic, or it has changed, and the release that wrote the archive is needed",
-            self.reached.slot, recorded.value
-        );
+        let difference = Difference { slot: self.reached.slot, actual, recorded: recorded.value };
         let is_stable = recorded.is_stable && M::machine(&mut self.opened).digest_is_stable();
-        ensure!(self.scrutiny == Scrutiny::Restore && !is_stable, difference);
-        tracing::warn!(group = %self.reached.group, "{difference}. A new field in the state also causes this");
+        if self.scrutiny == Scrutiny::Verify || is_stable {
+            // The uploader may have been wrong itself, which a later digest shows.
+            self.reached.difference.get_or_insert(difference);
+            return Ok(());
+        }
+        tracing::warn!(group = %self.reached.group, "{difference}; {USUAL_CAUSES}. A new field in the state also causes this");
         self.next_comparison = None;
         Ok(())
     }

@@ -151,6 +151,37 @@ async fn an_idempotency_key_holds_through_an_upgrade_and_a_rollback() {
     }
 }
 
+#[test]
+#[ignore = "needs tools"]
+fn either_release_continues_and_restores_the_archive_of_the_other() {
+    let Some((mut cluster, steps)) = released("ledger", LAST) else { return };
+    let url = format!("file://{}", cluster.path("archive").display());
+    let flags = format!("--archive {url}");
+    cluster.bootstrap(&flags);
+    let restored_from = |cluster: &Cluster| {
+        let verified =
+            eventually("replayed", || cluster.run(&format!("archive verify {url} --to latest -o json")).1);
+        serde_json::from_str::<serde_json::Value>(&verified).unwrap()["replayed"][0]["base"].as_u64().unwrap()
+    };
+    let first = restored_from(&cluster);
+    for (step, (node, program)) in steps.into_iter().enumerate() {
+        cluster.admin("add 1");
+        cluster.stop(node);
+        cluster.program = program;
+        cluster.start(node, &flags);
+        cluster.wait_until_healthy();
+        if step == 2 {
+            // Release 0.2.5 does not record whether its bases are from a leader that had diverged.
+            paxos_testkit::eventually("a new base", || {
+                (restored_from(&cluster) > first).then_some(()).ok_or(())
+            });
+        }
+    }
+    eventually("The replay matches", || cluster.run(&format!("archive verify {url}")).1);
+    cluster.bootstrap(&format!("--restore {url}"));
+    assert_eq!(cluster.admin("add 0"), "6");
+}
+
 /// The nodes of a sharded service are each other's remote clients.
 #[test]
 #[ignore = "needs tools"]

@@ -2,6 +2,7 @@
 
 mod accidents;
 mod application;
+mod archive_disputes;
 mod automatic;
 mod causes;
 mod command_line;

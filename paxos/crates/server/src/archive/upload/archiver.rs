@@ -3,13 +3,14 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    path::Path,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
 use paxos::{
-    Ballot, ClusterId, Group, GroupId, Node,
+    Ballot, ClusterId, Group, GroupId, Node, Slot,
     metrics::{Exposition, Kind},
 };
 use tokio::{
@@ -20,7 +21,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    audit, bases, log,
+    audit, bases, disputes, log,
     progress::Progress,
     report::{ArchiveReport, GroupArchiveReport},
     source::{Counters, RemoteProgress, Shared, Source, TimeOf},
@@ -57,7 +58,7 @@ impl Archiver {
     /// Archives those of the manifest's groups that `node` leads.
     pub(crate) fn new(
         store: Store,
-        config: &ArchiveConfig,
+        (config, data_dir): (&ArchiveConfig, &Path),
         manifest: Manifest,
         node: &Arc<Node>,
         platform: Arc<dyn Platform>,
@@ -67,6 +68,7 @@ impl Archiver {
         let store = store.on(Arc::clone(&platform));
         let shared = Arc::new(Shared {
             config: ArchiveConfig { retention: plausible_retention(config), ..config.clone() },
+            data_dir: data_dir.into(),
             platform,
             node: Arc::downgrade(node),
             clock: node.clock(),
@@ -166,11 +168,6 @@ impl Archiver {
     }
 
     async fn run(&self, source: &Source, stop: &CancellationToken) {
-        let mut leader = source.group.leader();
-        let is_own =
-            |leader: &Option<Ballot>| leader.is_some_and(|ballot| ballot.node == source.group.node());
-        // Without a successor, as after the loss of a majority, this node keeps uploading what it has.
-        let is_other = |leader: &Option<Ballot>| leader.is_some() && !is_own(leader);
         let history = loop {
             match self.history() {
                 Some(history) => break history,
@@ -178,20 +175,33 @@ impl Archiver {
                 None => {}
             }
         };
+        tokio::select! {
+            biased;
+            never = Box::pin(disputes::run(source, &history)) => match never {},
+            () = Self::lead_or_follow(source, &history, stop) => {}
+        }
+    }
+
+    async fn lead_or_follow(source: &Source, history: &History, stop: &CancellationToken) {
+        let mut leader = source.group.leader();
+        let is_own =
+            |leader: &Option<Ballot>| leader.is_some_and(|ballot| ballot.node == source.group.node());
+        // Without a successor, as after the loss of a majority, this node keeps uploading what it has.
+        let is_other = |leader: &Option<Ballot>| leader.is_some() && !is_own(leader);
         loop {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 _ = leader.wait_for(is_own) => {}
-                never = Box::pin(audit::run(source, &history)) => match never {},
+                never = Box::pin(audit::run(source, history)) => match never {},
             }
             source.progress.send_modify(|progress| progress.lead(Instant::now()));
             let deposed = stop.child_token();
-            let mut log = pin!(log::run(source, &history, &deposed));
+            let mut log = pin!(log::run(source, history, &deposed));
             tokio::select! {
                 biased;
                 () = &mut log => return,
-                never = bases::run(source, &history) => match never {},
+                never = bases::run(source, history) => match never {},
                 _ = leader.wait_for(is_other) => deposed.cancel(),
             }
             // The successor may be stopping too.
@@ -287,20 +297,33 @@ fn plausible_retention(ArchiveConfig { retention, base_interval, .. }: &ArchiveC
 fn group_report(source: &Source) -> Option<GroupArchiveReport> {
     let progress = source.progress.borrow().clone();
     let group = source.group.id().0;
+    if let Some((since, why)) = source.doubt() {
+        let applied = Slot(source.group.metrics().applied_index.get());
+        let lag_ms = (source.age(since.min(applied)).as_millis() as u64).max(1);
+        let error = progress.log_error.or(progress.base_error).or(progress.dispute_error);
+        let error = error.map(|error| format!(" ({error})")).unwrap_or_default();
+        let alarm =
+            Some(format!("may not be restored from the archive to the state that it serves: {why}{error}"));
+        return Some(GroupArchiveReport { group, slot: 0, time: 0, lag_ms, alarm });
+    }
     if let Some(error) = progress.audit_error {
         let slot = progress.audited.unwrap_or_default();
         let lag_ms = source.age(slot.next()).as_millis() as u64;
         let alarm = Some(format!("may not be archived: {error}"));
         return Some(GroupArchiveReport { group, slot: 0, time: 0, lag_ms, alarm });
     }
-    let led = progress.leads_since?.elapsed();
+    let Some(led) = progress.leads_since.map(|since| since.elapsed()) else {
+        let alarm = Some(format!("may not be archived: {}", progress.dispute_error?));
+        return Some(GroupArchiveReport { group, slot: 0, time: 0, lag_ms: 0, alarm });
+    };
     let end = progress.restorable.unwrap_or_default();
     let lag_ms = match progress.restorable {
         None => (led.as_millis() as u64).max(1),
         Some(_) if source.group.metrics().applied_index.get() <= end.slot.0 => 0,
         Some(_) => (source.age(end.slot.next()).as_millis() as u64).max(1),
     };
-    let alarm = if let Some(error) = progress.log_error.as_ref().or(progress.base_error.as_ref()) {
+    let errors = [&progress.log_error, &progress.base_error, &progress.dispute_error];
+    let alarm = if let Some(error) = errors.into_iter().flatten().next() {
         Some(format!("cannot be archived: {error}"))
     } else if Duration::from_millis(lag_ms) > source.shared.max_lag() {
         let awaits_base = progress.uploaded.is_some() && !progress.has_base();

@@ -19,8 +19,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{digests::FrozenDigest, progress::Progress, source::Source, timeline::Point};
-use crate::archive::{Catalog, Error, History, Object, history::BaseHeader, object::Kind, segment::Skips};
+use super::{digests::FrozenDigest, disputes, progress::Progress, source::Source, timeline::Point};
+use crate::archive::{
+    Catalog, Error, History, Object, disputes::Mark, history::BaseHeader, object::Kind, segment::Skips,
+};
 
 /// A new base is due when the log after the newest one is this many times its size, which limits the duration of a
 /// restore.
@@ -62,12 +64,21 @@ async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalo
     // A base is written only where the log has been accepted, with this key and these entries.
     let before = progress.wait_for(|it| it.uploaded.is_some() && it.log_error.is_none()).await?.clone();
     source.call(history, |history| history.create()).await?;
-    let bases = source.list(history, Kind::Base, Slot::ZERO).await?;
+    disputes::download(source, history).await?;
+    let mut changes = source.trust.subscribe();
+    let trust = changes.borrow_and_update().clone();
+    // A leader whose own state is suspect has nothing better to upload.
+    let is_suspect = trust.disputes.open(source.group.node()).is_some();
+    let mut bases = source.list(history, Kind::Base, Slot::ZERO).await?;
+    let newest_listed = bases.last().copied();
+    bases.retain(|base| is_suspect || !trust.disputes.is_suspect(Mark::of(base)));
+    let is_newest_suspect = bases.last().copied() != newest_listed;
     let skips = Skips(source.group.skipped());
     let mut bases = source.call(history, move |history| history.without_overruled(&bases, &skips)).await?;
     while !are_readable(source, history, bases.last().copied()).await? {
         bases.pop();
     }
+    source.note(|trust| trust.on_bases(&bases));
     let newest = bases.last().copied();
     let mut segments =
         source.list(history, Kind::Segment, newest.map_or(Slot::MAX, |base| base.last.next())).await?;
@@ -81,16 +92,25 @@ async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalo
     let mut catalog = Catalog::new(source.group.id(), bases, segments, Vec::new());
     let end = catalog.ranges().pop().map(|range| Point { slot: range.last, time: range.to });
     source.progress.send_modify(|progress| progress.confirm(end, before.uploaded.unwrap_or_default().slot));
-    if before.restorable.is_some_and(|had| had.slot > end.unwrap_or_default().slot) {
+    if !is_newest_suspect && before.restorable.is_some_and(|had| had.slot > end.unwrap_or_default().slot) {
         let error =
             anyhow!("objects that a restore needs are gone or unreadable; uploading a new base snapshot");
         source.fail(|progress| &mut progress.base_error, &error);
     }
     catalog.segments = Vec::new();
+    let members = source.group.membership().borrow().clone();
+    catalog.bases.retain(|base| trust.is_confirmed(base, &members));
     listed.send_if_modified(|known| mem::replace(known, catalog).bases != known.bases);
 
     let is_due = |now: &Progress| {
         let Some((base, end)) = newest.zip(now.restorable).filter(|_| now.has_base()) else { return true };
+        if is_suspect {
+            return false;
+        }
+        let is_unvouched = base.last < trust.checks.renew_from && trust.checks.renew_from <= end.slot;
+        if is_unvouched || !trust.disputes.are_settled_by(&base) {
+            return true;
+        }
         let log_bytes = listed_bytes + now.log_bytes - before.log_bytes;
         // An uploader's clock may have been far ahead.
         let is_old = Duration::from_millis(end.time.abs_diff(base.time)) >= config.base_interval;
@@ -103,7 +123,14 @@ async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalo
     }
     source.progress.send_modify(|progress| progress.base_error = None);
     for check in 1.. {
-        let is_time = timeout(CHECK_INTERVAL, progress.wait_for(is_due)).await.is_ok() || check >= checks;
+        let has_changed = async {
+            tokio::select! {
+                biased;
+                _ = progress.wait_for(is_due) => {}
+                _ = changes.changed() => {}
+            }
+        };
+        let is_time = timeout(CHECK_INTERVAL, has_changed).await.is_ok() || check >= checks;
         if is_time || !are_readable(source, history, oldest.into_iter().flatten()).await? {
             break;
         }
@@ -126,7 +153,8 @@ async fn are_readable(
 
 async fn upload(source: &Source, history: &History) -> Result<()> {
     let permit = Arc::clone(&source.shared.bases).acquire_owned().await?;
-    source.group.wait_applied(Slot(1)).await?;
+    let disputes = source.trust.borrow().disputes.clone();
+    source.group.wait_applied(disputes.end().max(Slot(1))).await?;
     let frozen = source.group.inspect_any(|machine| {
         ensure!(machine.applied() == machine.reaches(), "the state machine is still recovering");
         Ok((
@@ -136,7 +164,12 @@ async fn upload(source: &Source, history: &History) -> Result<()> {
         ))
     });
     let (slot, snapshot, digest) = frozen.await??;
-    let base = source.object(Kind::Base, slot, source.point(slot));
+    source.note(|trust| trust.lacks_digest = digest.is_none());
+    let mut base = source.object(Kind::Base, slot, source.point(slot));
+    // In an idle group, only the time shows that this state is from after the dispute.
+    if let Some(cleared) = disputes.last_cleared(base.node).filter(|cleared| cleared.slot == slot) {
+        base.time = base.time.max(cleared.time.saturating_add(1));
+    }
     let cancel = CancellationToken::new();
     let skips = Some(Skips(source.group.skipped()));
     let _guard = cancel.clone().drop_guard();
@@ -177,7 +210,7 @@ impl<W: Write> Write for Cancellable<W> {
     }
 }
 
-/// Applies the retention whenever the bases have changed.
+/// Applies the retention whenever the confirmed bases have changed.
 async fn expire(source: &Source, history: &History, mut listings: watch::Receiver<Catalog>) {
     let retention = u64::try_from(source.shared.config.retention.as_millis()).unwrap_or(u64::MAX);
     let mut oldest = None;

@@ -130,7 +130,11 @@ async fn continue_after(source: &Source, history: &History, tail: Object) -> Res
             tracing::warn!(group = %group.id(), "{error}; archiving its entries again");
             (source.point(tail.first.previous()), group.subscribe(tail.first))
         }
-        segment => (end_of(&tail), group.resume(segment?.header.position).await?.context(DIVERGED)?),
+        segment => {
+            let header = segment?.header;
+            source.inherit(&header, &tail);
+            (end_of(&tail), group.resume(header.position).await?.context(DIVERGED)?)
+        }
     })
 }
 
@@ -266,6 +270,7 @@ impl Cursor {
         header.chosen_at = shared.now();
         header.interval = shared.config.interval.as_millis() as u64;
         header.skips = Skips(source.group.skipped());
+        header.checks = Some(source.trust.borrow().to_pass_on());
         header.position = self.subscription.position();
         Ok((source.object(Kind::Segment, first, self.done), header, content))
     }

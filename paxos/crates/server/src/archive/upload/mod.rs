@@ -2,8 +2,8 @@
 //!
 //! Every node notes when it applies each slot ([`timeline`]). The leader of a group runs two independent loops:
 //! [`log`] uploads segments, and [`bases`] uploads snapshots and deletes what has expired. Both start from what
-//! they find in the store, after an election as after an error, so uploaders need no coordination and no state on
-//! disk. The other replicas [`audit`] the result.
+//! they find in the store, after an election as after an error, so uploaders need no coordination. The other
+//! replicas [`audit`] the result. All of them record [`disputes`], after which the leader uploads a new base.
 //!
 //! # Consistency
 //!
@@ -25,10 +25,12 @@ mod archiver;
 mod audit;
 mod bases;
 mod digests;
+mod disputes;
 mod log;
 mod progress;
 mod report;
 mod source;
 mod timeline;
+mod trust;
 
 pub(crate) use self::{archiver::Archiver, report::ArchiveReport};

@@ -20,6 +20,7 @@ pub(super) struct Progress {
     pub(super) log_error: Option<String>,
     pub(super) base_error: Option<String>,
     pub(super) retention_error: Option<String>,
+    pub(super) dispute_error: Option<String>,
     /// While another node leads, the slot up to which this one has seen the archive, and why it has not seen more.
     pub(super) audited: Option<Slot>,
     pub(super) audit_error: Option<String>,

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     future::pending,
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
     time::Duration,
 };
@@ -24,9 +25,10 @@ use super::{
     digests::Digests,
     progress::Progress,
     timeline::{MAX_SKEW_MS, Point, Timeline},
+    trust::Trust,
 };
 use crate::{
-    archive::{ArchiveConfig, History, Object, object::Kind},
+    archive::{ArchiveConfig, History, Object, object::Kind, segment::Header},
     platform::Platform,
 };
 
@@ -49,6 +51,7 @@ pub(super) type TimeOf = Box<dyn Fn(&ApplyCommand) -> Option<u64> + Send + Sync>
 /// Common to all groups of a node.
 pub(super) struct Shared {
     pub(super) config: ArchiveConfig,
+    pub(super) data_dir: PathBuf,
     pub(super) platform: Arc<dyn Platform>,
     pub(super) node: Weak<Node>,
     pub(super) clock: ClusterClock,
@@ -111,6 +114,8 @@ pub(super) struct Source {
     pub(super) shared: Arc<Shared>,
     pub(super) group: Group,
     pub(super) progress: watch::Sender<Progress>,
+    /// Notifies its receivers only when the disputes change.
+    pub(super) trust: watch::Sender<Trust>,
     pub(super) digests: Digests,
     timeline: Mutex<Timeline>,
 }
@@ -121,6 +126,7 @@ impl Source {
             shared,
             group,
             progress: watch::Sender::default(),
+            trust: watch::Sender::default(),
             digests: Digests::default(),
             timeline: Mutex::default(),
         }
@@ -128,6 +134,28 @@ impl Source {
 
     pub(super) fn timeline(&self) -> MutexGuard<'_, Timeline> {
         self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes `trust` without notifying anyone.
+    pub(super) fn note(&self, change: impl FnOnce(&mut Trust)) {
+        self.trust.send_if_modified(|trust| {
+            change(trust);
+            false
+        });
+    }
+
+    /// Takes over what the uploader of `segment` knew. Nothing vouches for the bases before one that has recorded no disputes.
+    pub(super) fn inherit(&self, header: &Header, segment: &Object) {
+        self.note(|Trust { checks, .. }| match &header.checks {
+            Some(theirs) => checks.merge(theirs),
+            None => checks.renew_from = checks.renew_from.max(segment.last.next()),
+        });
+    }
+
+    /// See [`Trust::doubt`].
+    pub(super) fn doubt(&self) -> Option<(Slot, String)> {
+        let leader = self.group.leader().borrow().map(|ballot| ballot.node);
+        self.trust.borrow().doubt(leader)
     }
 
     pub(super) async fn applied(&self) -> Result<Slot> {

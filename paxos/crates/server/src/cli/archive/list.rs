@@ -53,6 +53,15 @@ fn show(catalogs: &[Catalog]) {
         for gap in catalog.gaps() {
             print_line!("gap: group {}, slots {}-{}: {}", catalog.group, gap.first, gap.last, gap.cause());
         }
+        for period in catalog.disputes.periods() {
+            let last = period.last.map(|last| last.to_string()).unwrap_or_default();
+            print_line!(
+                "dispute: group {}, slots {}-{last}: the state of node {} may have differed",
+                catalog.group,
+                period.first,
+                period.node
+            );
+        }
     }
     print_line!("size: {}", indicatif::HumanBytes(catalogs.iter().map(stored_bytes).sum()));
 }
@@ -63,6 +72,7 @@ fn to_json(history: &History, catalogs: &[Catalog]) -> serde_json::Value {
             "group": catalog.group,
             "ranges": catalog.ranges(),
             "gaps": catalog.gaps(),
+            "disputes": catalog.disputes.periods(),
             "bases": catalog.bases.iter().map(|base| base.last).collect::<Vec<_>>(),
             "segments": catalog.segments.len(),
             "bytes": stored_bytes(catalog),

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -161,15 +161,29 @@ impl Findings {
         let end = catalog.bases.iter().map(|next| next.last).filter(|next| *next > slot).chain(ends).min();
         let plan = catalog.plan_from(base, Target::Slot(end.unwrap_or(slot)))?;
         let mut progress = Progress::begin(&startup, "verifying", plan.bytes());
-        let mut replay = Replay::start(history, base, machines, Scrutiny::Verify, &mut progress)?;
+        let mut replay = Replay::start(history, &plan, machines, Scrutiny::Verify, &mut progress)?;
         if let Some(before) = self.replayed.last().filter(|it| (it.group, it.slot) == (group, slot)) {
             ensure!(
-                before.may_differ() || replay.digest()? == before.digest,
+                before.may_differ() || before.disputed.is_some() || replay.digest()? == before.digest,
                 "the base differs from the replay of the log before it"
             );
         }
         replay.follow(history, &plan, None, &mut progress)?;
-        Ok(replay.finish()?.1)
+        let (_, replayed) = replay.finish()?;
+        let is_newest = catalog.bases.last() == Some(base);
+        // Like a gap that the cluster has recorded, a dispute that a later base has settled is only noted.
+        if is_newest || replayed.disputed.is_none() {
+            replayed.ensure_matches()?;
+        }
+        if is_newest && !catalog.disputes.are_settled_by(base) {
+            replayed.ensure_undisputed()?;
+        }
+        if let Some(difference) = replayed.overruled {
+            bail!(
+                "{difference}; later digests match, so only the points up to the next of them are affected"
+            );
+        }
+        Ok(replayed)
     }
 
     fn print_json(&self) {
@@ -195,7 +209,7 @@ impl Findings {
         self.errors.iter().for_each(|error| print_line!("error: {error}"));
         match self.replayed.iter().map(|it| it.matched).sum::<u64>() {
             _ if !self.errors.is_empty() => {}
-            _ if self.replayed.iter().any(Replayed::may_differ) => {
+            _ if self.replayed.iter().any(|it| it.may_differ() || it.disputed.is_some()) => {
                 print_line!("The archive can be restored, but see the notes on its results.");
             }
             0 => print_line!("The replay succeeded, but there are no digests to compare."),
