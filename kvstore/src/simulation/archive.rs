@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     cluster::{Cluster, Urls},
+    divergence,
+    feature::Feature,
     ledger::Ledger,
     operator::eventually,
     plan::Plan,
@@ -32,6 +34,29 @@ pub(super) struct Archive {
     /// The slots that a node has reported as restorable.
     reported: RefCell<BTreeMap<GroupId, Vec<u64>>>,
     trusted_from: Cell<Instant>,
+}
+
+/// A restore of `kvstore` compares the rest of its state itself, because its digests are stable.
+#[derive(Debug, PartialEq, Eq)]
+struct State {
+    counters: Vec<i64>,
+    flaws: Option<u32>,
+}
+
+impl State {
+    async fn of(cluster: &Cluster, ledger: &Ledger) -> Result<Self, String> {
+        // A sharded node may lack a group.
+        let node = || cluster.any_member();
+        let mut state = Self { counters: Vec::new(), flaws: None };
+        for counter in &ledger.0 {
+            state.counters.push(eventually("a counter", async || counter.get(cluster, node()).await).await?);
+        }
+        if cluster.world.plan.has(Feature::Service) {
+            state.flaws =
+                Some(eventually("the flaws", async || divergence::flaws(cluster, node(), 0).await).await?);
+        }
+        Ok(state)
+    }
 }
 
 impl Archive {
@@ -137,17 +162,22 @@ impl Archive {
         self.wait_until_current(cluster).await?;
         let world = &cluster.world;
         let reported = self.reported.take();
-        for (counter, value) in ledger.0.iter().zip(self.restore(world, ledger, "latest").await?) {
+        let latest = self.restore(world, ledger, "latest").await?;
+        for (counter, value) in ledger.0.iter().zip(&latest.counters) {
             counter
-                .check(value, counter.acknowledged())
+                .check(*value, counter.acknowledged())
                 .map_err(|why| format!("in the latest point, {why}"))?;
+        }
+        let served = State::of(cluster, ledger).await?;
+        if latest != served {
+            return Err(format!("the archive gives {latest:?}, but the cluster serves {served:?}"));
         }
         for _ in 0..SAMPLES {
             let any = |slots: &Vec<u64>| slots[fastrand::usize(..slots.len())];
             let slots: BTreeMap<_, _> = reported.iter().map(|(group, slots)| (*group, any(slots))).collect();
             let point: Vec<_> = slots.iter().map(|(group, slot)| format!("{group}:{slot}")).collect();
-            for (counter, value) in ledger.0.iter().zip(self.restore(world, ledger, &point.join(",")).await?)
-            {
+            let restored = self.restore(world, ledger, &point.join(",")).await?;
+            for (counter, value) in ledger.0.iter().zip(restored.counters) {
                 counter.check_at(slots[&counter.group], value)?;
             }
         }
@@ -155,17 +185,10 @@ impl Archive {
         Ok(())
     }
 
-    /// Returns the counters' values.
-    async fn restore(&self, world: &World, ledger: &Ledger, point: &str) -> Result<Vec<i64>, String> {
+    async fn restore(&self, world: &World, ledger: &Ledger, point: &str) -> Result<State, String> {
         world.event(format_args!("the archive is restored to {point}"));
         let point: RestorePoint = point.parse().expect("a valid point");
-        let read = async |cluster: &Cluster| {
-            let mut values = Vec::new();
-            for counter in &ledger.0 {
-                values.push(eventually("a restored counter", async || counter.get(cluster, 1).await).await?);
-            }
-            Ok(values)
-        };
+        let read = async |cluster: &Cluster| State::of(cluster, ledger).await;
         on_single_node(&world.plan, Urls { archive: None, restore: Some((self.url(), point)) }, read).await
     }
 }

@@ -16,6 +16,7 @@ use tokio::{
 use super::{
     archive::Archive,
     cluster::Cluster,
+    divergence,
     feature::Feature,
     machine::Space,
     network::Port,
@@ -50,8 +51,8 @@ pub(super) async fn cause_incidents(
         }
         Ok::<_, String>(())
     };
-    let once = async |feature, incident| {
-        if plan.has(feature) {
+    let once = async |is_enabled, incident| {
+        if is_enabled {
             pause(0..4_000).await;
             cause(incident).await?;
         }
@@ -61,10 +62,11 @@ pub(super) async fn cause_incidents(
         biased;
         at_random(true),
         at_random(plan.overlaps),
-        once(Feature::Upgrade, Incident::Upgrade),
-        once(Feature::Skips, Incident::PoisonCommand),
-        once(Feature::Archive, Incident::StoreFault),
-        once(Feature::Restore, Incident::RepeatedRestore),
+        once(plan.has(Feature::Upgrade), Incident::Upgrade),
+        once(plan.has(Feature::Skips), Incident::PoisonCommand),
+        once(plan.has(Feature::Archive), Incident::StoreFault),
+        once(plan.has(Feature::Restore), Incident::RepeatedRestore),
+        once(plan.diverges(), Incident::Divergence),
     )?;
     Ok(())
 }
@@ -88,6 +90,7 @@ async fn cause(cluster: &Cluster, archive: &Archive, incident: Incident) -> Resu
         Incident::PoisonCommand => poison::send(cluster).await,
         Incident::StoreFault => archive.cause_fault(cluster).await,
         Incident::RepeatedRestore => restore_again(cluster).await?,
+        Incident::Divergence => divergence::cause(cluster).await?,
     }
     Ok(())
 }

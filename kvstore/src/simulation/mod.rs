@@ -8,7 +8,7 @@
 //! | `service` | the program that nodes run if they do not run `kvstore` |
 //! | `supervisor`, `observed` | run the processes of a node, check how they end, and look into them |
 //! | `cluster`, `operator` | start, stop and ask nodes |
-//! | `disturbances`, `incidents`, `poison` | the faults: those that pass by themselves, and those that an operator ends |
+//! | `disturbances`, `incidents`, `poison`, `divergence` | the faults: those that pass by themselves, and those that an operator ends |
 //! | `ledger` | counters whose right values are known at every slot |
 //! | `archive`, `changes`, `monitor` | check restores, the change stream and the status |
 //! | `run` | one run, and its final checks |
@@ -20,10 +20,10 @@
 //! | Features | sharding, a witness, automatic membership, lease reads, values on disk, the change stream, skips, an archive, a start from a restore, an upgrade from cluster version 1 |
 //! | Clusters | 3 or 5 voters, 1 to 6 groups, with and without a memory limit |
 //! | Workloads | counters, registers, `MULTI`, `WATCH`, scripts, functions, pipelines, a lock with a TTL, blocking pops, a cache; the chaos tests run most of them against real processes |
-//! | Faults | partitions, lost and delayed messages, broken connections, slow disks, wrong clocks, crashes and power failures, wiped disks, full disks, damaged and lost values, poison commands, and an object store that is down, throttles, denies requests or loses objects. They overlap, but only one at a time destroys a copy. |
+//! | Faults | partitions, lost and delayed messages, broken connections, slow disks, wrong clocks, crashes and power failures, wiped disks, full disks, damaged and lost values, poison commands, replicas of the service that diverge and are repaired or adopted, and an object store that is down, throttles, denies requests or loses objects. They overlap, but only one at a time destroys a copy. |
 //! | Operations | graceful restarts, leader transfers, replacements, a repeated `--restore`; if sharded, growth, a repair and drains |
 //! | Checks | linearizability and strict serializability; no node gives up the last copy, is ready before it may vote, or is promoted without the data; consumers get every change or a gap; `status` counts no stopped node toward the failures that it tolerates; no panic or exit |
-//! | Final checks | every node accepts writes, has the same digest and raises no alarm; the archive's latest point, and four that `status` has called restorable, restore to the right state |
+//! | Final checks | every node accepts writes, has the same digest and raises no alarm; the archive's latest point restores to the state that the cluster serves, and four that `status` has called restorable to the right one |
 //!
 //! `.ci/test` builds with `--cfg tokio_unstable`, which lets the seed determine tokio's random choices too.
 //!
@@ -53,6 +53,7 @@ mod changes;
 mod clocks;
 mod cluster;
 mod disturbances;
+mod divergence;
 mod feature;
 mod incidents;
 mod ledger;

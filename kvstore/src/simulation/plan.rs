@@ -35,6 +35,7 @@ pub(super) enum Incident {
     PoisonCommand,
     StoreFault,
     RepeatedRestore,
+    Divergence,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +121,11 @@ impl Plan {
 
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
+    }
+
+    /// Only the service has a state that the simulation can alter.
+    pub(super) fn diverges(&self) -> bool {
+        self.has(Feature::Service) && self.has(Feature::Archive)
     }
 
     pub(super) fn is_witness(&self, node: u64) -> bool {

@@ -13,6 +13,9 @@ use std::{
 
 use futures_util::future::{LocalBoxFuture, join_all};
 use kvstore_testkit::workloads::{Cache, Jobs, ListAppend, Registers, Users};
+use paxos::alarm::AlarmKind;
+use serde::Deserialize as _;
+use serde_json::Value as Json;
 use tokio::time::{Instant, sleep};
 use tracing_subscriber::{
     EnvFilter,
@@ -230,9 +233,14 @@ async fn compare_replicas(cluster: &Cluster) -> Result<(), String> {
     let plan = &cluster.world.plan;
     let mut states = BTreeMap::new();
     for node in cluster.members_with_data() {
-        let report: Report = cluster.status(node).await?;
-        // A gap is an event of the past, which stays listed for an hour.
-        let has_alarm = report.alarms.iter().any(|alarm| !alarm.starts_with("the archive has a gap"));
+        let status: Json = cluster.status(node).await?;
+        let report = Report::deserialize(&status).map_err(|error| format!("{error} in {status}"))?;
+        // These are events of the past, which stay listed.
+        let is_past = |alarm: &Json| {
+            alarm["kind"] == AlarmKind::ArchiveGap.name()
+                || (plan.diverges() && alarm["kind"] == AlarmKind::Repaired.name())
+        };
+        let has_alarm = status["alarm_details"].as_array().is_none_or(|alarms| !alarms.iter().all(is_past));
         if !report.ready || has_alarm || report.groups.len() != usize::from(plan.groups) {
             return Err(format!("node {node} reports {report:?}"));
         }

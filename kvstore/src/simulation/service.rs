@@ -1,6 +1,6 @@
 //! A typed service with one counter, which clients reach with `INCR` and `GET`.
 
-use std::{io, panic, time::Duration};
+use std::{cell::Cell, io, panic, time::Duration};
 
 use bytes::BytesMut;
 use paxos::{
@@ -23,7 +23,18 @@ use crate::resp::{Value, write};
 pub(super) const NAME: &str = "counter";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Counter(i64);
+pub(super) struct Counter {
+    value: i64,
+    /// No command changes it, so a replay always gives 0.
+    flaws: Cell<u32>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Query {
+    Value,
+    /// Flips these bits first, like a fault of the memory of the replica that answers.
+    Flaws(u32),
+}
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -35,20 +46,26 @@ pub(super) enum Command {
 impl TypedStateMachine for Counter {
     type Command = Command;
     type Reply = i64;
-    type Query = ();
+    type Query = Query;
     type Answer = i64;
 
     fn apply(&mut self, command: Command) -> i64 {
         match command {
-            Command::Increment => self.0 += 1,
+            Command::Increment => self.value += 1,
             // Unlike `panic!`, this bypasses the hook that fails the run.
             Command::Poison => panic::resume_unwind(Box::new("a poison command")),
         }
-        self.0
+        self.value
     }
 
-    fn query(&self, (): ()) -> i64 {
-        self.0
+    fn query(&self, query: Query) -> i64 {
+        match query {
+            Query::Value => self.value,
+            Query::Flaws(flipped) => {
+                self.flaws.update(|flaws| flaws ^ flipped);
+                self.flaws.get().into()
+            }
+        }
     }
 }
 
@@ -79,7 +96,7 @@ async fn answer(client: Box<dyn Accepted>, counter: Handle<Counter>) -> io::Resu
         while let Some(Value::Array(words)) = Value::take(&mut input).map_err(io::Error::other)? {
             let result = match &*words[0].to_text() {
                 "INCR" => counter.call(&Command::Increment).await,
-                _ => counter.query(&()).await,
+                _ => counter.query(&Query::Value).await,
             };
             let mut reply = BytesMut::new();
             match result {

@@ -38,6 +38,8 @@ const SITUATIONS: &[(&str, Filter)] = &[
     ("the object store throttles a request", |plan| plan.has(Archive) && matches!(plan.seed % 4, 1 | 2)),
     ("the object store denies a request", |plan| plan.has(Archive) && matches!(plan.seed % 4, 1 | 2)),
     ("the object store loses an object", |plan| plan.has(Archive) && plan.seed % 4 == 3),
+    ("a diverged leader is repaired", Plan::diverges),
+    ("a diverged state is adopted", Plan::diverges),
     ("a consumer gets a gap", |plan| plan.has(ChangeStream)),
     ("a key is evicted", |plan| plan.evicts),
     ("the lists are checked", |plan| plan.workloads.contains(&Workload::Lists)),
@@ -140,6 +142,17 @@ fn replicas_with_values_in_memory_and_on_disk_stay_equal_and_within_the_limit_wh
             && !plan.disturbances.is_empty()
     };
     pass(&[ValuesOnDisk], suitable, "a key is evicted");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_archive_gives_the_served_state_after_repairs_and_adoptions() {
+    let mut failed = Vec::new();
+    for plan in search::seeds(0..8).map(|seed| Plan::with(seed, &[Service, Archive])) {
+        let record = run(plan.clone(), None);
+        failed.extend((!record.violations.is_empty()).then(|| describe(&plan, &record)));
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
 #[test]
