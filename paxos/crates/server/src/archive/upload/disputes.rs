@@ -53,7 +53,7 @@ async fn observe(source: &Source) -> Infallible {
                 .trust
                 .send_if_modified(|it| it.on_comparison(observer, &comparison, &members, has_mismatches));
         }
-        clear(source);
+        end_disputes(source);
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -63,7 +63,7 @@ fn position(source: &Source) -> Mark {
     Mark { node: source.group.node(), slot, time: source.shared.now() }
 }
 
-fn clear(source: &Source) {
+fn end_disputes(source: &Source) {
     let members = source.group.membership().borrow().clone();
     source.trust.send_if_modified(|trust| trust.clear(position(source), &members));
 }
@@ -78,7 +78,7 @@ pub(super) async fn download(source: &Source, history: &History) -> Result<Dispu
 
 fn learn(source: &Source, disputes: &Disputes) {
     let is_new = source.trust.send_if_modified(|trust| trust.disputes.merge(disputes));
-    clear(source);
+    end_disputes(source);
     if is_new && !source.trust.borrow().disputes.all_open().is_empty() {
         // An idle group would never show that the dispute is over.
         source.group.compare_digests();
