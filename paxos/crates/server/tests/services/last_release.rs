@@ -158,12 +158,13 @@ fn either_release_continues_and_restores_the_archive_of_the_other() {
     let url = format!("file://{}", cluster.path("archive").display());
     let flags = format!("--archive {url}");
     cluster.bootstrap(&flags);
-    let restored_from = |cluster: &Cluster| {
-        let verified =
-            eventually("replayed", || cluster.run(&format!("archive verify {url} --to latest -o json")).1);
-        serde_json::from_str::<serde_json::Value>(&verified).unwrap()["replayed"][0]["base"].as_u64().unwrap()
+    let newest_base = |cluster: &Cluster| {
+        let listed: serde_json::Value =
+            serde_json::from_str(&cluster.ok(&format!("archive list {url} -o json"))).unwrap();
+        listed[0]["groups"][0]["bases"].as_array().unwrap().last().unwrap().as_u64()
     };
-    let first = restored_from(&cluster);
+    eventually("The replay", || cluster.run(&format!("archive verify {url}")).1);
+    let first = newest_base(&cluster);
     for (step, (node, program)) in steps.into_iter().enumerate() {
         cluster.admin("add 1");
         cluster.stop(node);
@@ -171,12 +172,14 @@ fn either_release_continues_and_restores_the_archive_of_the_other() {
         cluster.start(node, &flags);
         cluster.wait_until_healthy();
         if step == 2 {
+            cluster.admin("add 0");
             // Release 0.2.5 does not record whether its bases are from a leader that had diverged.
             paxos_testkit::eventually("a new base", || {
-                (restored_from(&cluster) > first).then_some(()).ok_or(())
+                (newest_base(&cluster) > first).then_some(()).ok_or(())
             });
         }
     }
+    (1..=3).for_each(|node| cluster.stop(node));
     eventually("The replay matches", || cluster.run(&format!("archive verify {url}")).1);
     cluster.bootstrap(&format!("--restore {url}"));
     assert_eq!(cluster.admin("add 0"), "6");

@@ -30,6 +30,7 @@ impl Trust {
         has_mismatches: bool,
     ) -> bool {
         let DigestComparison { slot, equal, different, is_disputed, .. } = comparison;
+        self.lacks_digest = false;
         let mark = |node| Mark { node, slot: *slot, time };
         let is_confirmed = !is_disputed
             && !equal.is_empty()
