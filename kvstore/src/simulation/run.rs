@@ -238,7 +238,10 @@ async fn compare_replicas(cluster: &Cluster) -> Result<(), String> {
         // These are events of the past, which stay listed.
         let is_past = |alarm: &Json| {
             alarm["kind"] == AlarmKind::ArchiveGap.name()
-                || (plan.diverges() && alarm["kind"] == AlarmKind::Repaired.name())
+                || (plan.diverges()
+                    && [AlarmKind::Repaired, AlarmKind::StateReplaced]
+                        .iter()
+                        .any(|it| alarm["kind"] == it.name()))
         };
         let has_alarm = status["alarm_details"].as_array().is_none_or(|alarms| !alarms.iter().all(is_past));
         if !report.ready || has_alarm || report.groups.len() != usize::from(plan.groups) {

@@ -18,7 +18,10 @@ mod rounds;
 mod scans;
 mod vote;
 
-use std::{boxed::Box, collections::VecDeque, string::String, time::Duration, vec::Vec};
+use std::{
+    boxed::Box, collections::VecDeque, string::String, sync::atomic::Ordering::Relaxed, time::Duration,
+    vec::Vec,
+};
 
 pub(super) use self::vote::Vote;
 use self::{
@@ -50,6 +53,9 @@ const MAX_LAG_SLOTS: u64 = 1_024;
 /// A machine whose contents are scanned also scrubs itself, so its health is checked this often in an idle group.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(30);
 
+/// How long a rebuilt replica waits for its first comparison before it counts as in sync without one.
+const MAX_REPLAY_CHECK: Duration = Duration::from_secs(15);
+
 pub(super) struct Audit {
     rounds: Rounds,
     /// Set from the freeze of a digest until its result.
@@ -63,6 +69,9 @@ pub(super) struct Audit {
     wake_at: Option<Time>,
     /// The last digests of a replica on standby, which its peers must not count.
     unsent: VecDeque<(Round, Report)>,
+    /// Set while a rebuilt replica has only replayed the log. That does not give a state that an operator has adopted, so
+    /// the next replica must not be rebuilt yet.
+    unchecked_until: Option<Time>,
 }
 
 /// What the reports of a round so far say about this replica's state.
@@ -107,11 +116,26 @@ impl Audit {
             inquiry: None,
             wake_at: None,
             unsent: VecDeque::new(),
+            unchecked_until: None,
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.rounds.deadline().into_iter().chain(self.wake_at).min()
+        self.rounds.deadline().into_iter().chain(self.wake_at).chain(self.unchecked_until).min()
+    }
+
+    pub(super) fn on_membership<I: Io>(&mut self, cx: &Context<'_, I>) {
+        let Identity { node, storage, .. } = cx.group.identity;
+        let is_rebuilt =
+            cx.group.membership.member(node).is_some_and(|own| own.storage.is_some_and(|it| it != storage));
+        if is_rebuilt && self.rounds.history.is_unchecked_replay() && !cx.group.is_witness() {
+            self.set_unchecked(cx, Some(cx.now.plus(MAX_REPLAY_CHECK)));
+        }
+    }
+
+    fn set_unchecked<I: Io>(&mut self, cx: &Context<'_, I>, until: Option<Time>) {
+        self.unchecked_until = until;
+        cx.group.health.is_unchecked_replay.store(until.is_some(), Relaxed);
     }
 
     /// Whether a job may be reading the machine's state.
@@ -155,6 +179,7 @@ impl Audit {
     pub(super) fn on_restore<I: Io>(&mut self, cx: &Context<'_, I>) {
         self.reverify(cx);
         self.rounds.history = History::default();
+        self.set_unchecked(cx, None);
     }
 
     /// An operator's choice of a state counts as an agreement.
@@ -190,6 +215,9 @@ impl Audit {
         let now = cx.now;
         if let Some(at) = self.wake_at.as_mut().filter(|at| **at <= now) {
             *at = now.plus(HEALTH_INTERVAL);
+        }
+        if self.unchecked_until.is_some_and(|until| until <= now) {
+            self.set_unchecked(cx, None);
         }
         if let Some(computation) = &self.computation
             && cx.machine.steps.is_restore_next()
@@ -366,6 +394,7 @@ impl Audit {
                     );
                 }
                 self.rounds.skip(cx.now);
+                self.set_unchecked(cx, None);
             }
             Err(why) => {
                 log!(warn, cx, slot = %round.slot, why, "the state digest could not be computed");
@@ -390,6 +419,9 @@ impl Audit {
         cx.group.metrics.digest_mismatches.set(self.rounds.differing_peers() as u64);
         let Verdict { comparison, vote, is_unconfirmed, has_same_release, do_releases_differ } =
             self.rounds.evaluate(cx.now, round, members)?;
+        if vote == Vote::Confirmed {
+            self.set_unchecked(cx, None);
+        }
         let is_newest = self.compared <= round.slot;
         if is_newest {
             self.compared = round.slot;

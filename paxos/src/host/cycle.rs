@@ -687,7 +687,10 @@ impl Parts {
                 cx.answer(token, Answer::Changed(result.map(Membership::without_identity)));
             }
             Output::Leader(leader) => self.note_leader(cx, leader),
-            Output::Membership { membership, .. } => note_membership(cx, membership),
+            Output::Membership { membership, .. } => {
+                note_membership(cx, membership);
+                self.audit.on_membership(cx);
+            }
             Output::Peers(peers) => cx.io.notify(Notice::Peers(peers)),
             Output::Departed { node, address } => cx.io.notify(Notice::Departed { node, address }),
             Output::Alarm(alarm) => self.incidents.raise(cx, alarm)?,

@@ -52,6 +52,8 @@ pub(crate) struct Health {
     pub(crate) metrics: Arc<GroupMetrics>,
     /// The state is disputed, or a replaced one is still reported, so only an operator may delete the replica.
     pub(crate) has_unique_state: AtomicBool,
+    /// The replica was rebuilt from the log, and no majority has confirmed its state yet.
+    pub(crate) is_unchecked_replay: AtomicBool,
     /// Each cause that applies, with its condition and its reason.
     causes: Mutex<BTreeMap<Cause, (Condition, String)>>,
     /// The index of the resulting condition, which every request reads without a lock.
@@ -68,6 +70,7 @@ impl Health {
             alarms,
             metrics,
             has_unique_state: AtomicBool::new(false),
+            is_unchecked_replay: AtomicBool::new(false),
             causes: Mutex::default(),
             current: AtomicU8::new(0),
         }

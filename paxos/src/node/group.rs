@@ -550,7 +550,8 @@ impl Group {
     }
 
     /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
-    /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not.
+    /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not. One that has
+    /// been rebuilt from the log is [behind](Obstacle::Behind) until its state has been compared, for at most 15 s.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
         self.in_sync_at(&self.status_without_digest().await, max_lag_slots)
     }
@@ -562,7 +563,9 @@ impl Group {
         let stall = (self.is_disk_stalled() && status.halted.is_none()).then_some(Obstacle::DiskStalled);
         let ahead =
             (self.0.slot_ahead_of_log > sync.known).then_some(Obstacle::AheadOfLog(self.0.slot_ahead_of_log));
-        let obstacle = stall.or(sync.obstacle).or(ahead);
+        let is_unchecked = self.0.health.is_unchecked_replay.load(Relaxed);
+        let unchecked = is_unchecked.then_some(Obstacle::Behind { lag_slots: sync.lag_slots });
+        let obstacle = stall.or(sync.obstacle).or(ahead).or(unchecked);
         InSync { in_sync: obstacle.is_none(), obstacle, ..sync }
     }
 

@@ -47,6 +47,10 @@ impl History {
         Self { is_from_start, has_agreed: false, has_agreed_fully: false }
     }
 
+    pub(super) const fn is_unchecked_replay(self) -> bool {
+        self.is_from_start && !self.has_agreed
+    }
+
     pub(super) const fn note_agreement(&mut self, is_full: bool) {
         self.has_agreed = true;
         self.has_agreed_fully |= is_full;
