@@ -275,6 +275,11 @@ impl BlobStore for FjallBlobs {
     fn check_files(&self) -> io::Result<()> {
         check_metadata(&self.directory, self.blobs.path())?;
         check_file(&self.directory.join("lock"), 0)?;
+        // `current` begins with the number of a version. That of keyspace 0 does not change while the store is open.
+        let catalog = self.directory.join("keyspaces/0");
+        if let Some(number) = fs::read(catalog.join("current"))?.first_chunk() {
+            check_file(&catalog.join(format!("v{}", u64::from_le_bytes(*number))), 1)?;
+        }
         // A version keeps its tables and blob files from being deleted, but not the file that lists them.
         let version = self.blobs.tree.current_version();
         version.iter_tables().try_for_each(|table| check_file(&table.path, 1).map(drop))?;
