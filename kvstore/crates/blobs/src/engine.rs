@@ -184,7 +184,12 @@ mod tests {
                 conformance::copy(&original, &copy).unwrap();
                 let store = engine.open(&copy).unwrap();
                 store.check_files().unwrap();
-                fs::rename(&file, &lost).unwrap();
+                // fjall deletes obsolete files when it opens a store.
+                if fs::rename(&file, &lost).is_err() {
+                    drop(store);
+                    fs::remove_dir_all(&copy).unwrap();
+                    continue;
+                }
                 let is_reported = store.check_files().is_err();
                 drop(store);
                 assert!(has_blob() || is_reported, "{} is needed", file.display());
