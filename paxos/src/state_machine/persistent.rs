@@ -56,7 +56,7 @@ pub trait Persistent {
     /// without one the loss shows only at the next start, when the log has been trimmed.
     ///
     /// The node runs it about once per minute, and at the end of each checkpoint. An error raises an alarm, and fails
-    /// the checkpoint.
+    /// the checkpoint. A wrapper that implements this trait should pass on the inner machine's.
     fn file_check(&mut self) -> Option<FileCheck> {
         None
     }

@@ -219,7 +219,7 @@ pub(super) async fn dismiss(client: &Client, node: NodeId, output: OutputFormat)
     for (group, replica) in replicas {
         match replica.call::<Vec<Outcome>>(Action::Dismiss { node }).await {
             Ok(outcomes) => {
-                dismissed.extend(outcomes.iter().any(|it| it.changed == Some(true)).then_some(group))
+                dismissed.extend(outcomes.iter().any(|it| it.changed == Some(true)).then_some(group));
             }
             Err(failure) => failures.push((group, failure)),
         }
