@@ -182,11 +182,6 @@ impl Audit {
         self.set_unchecked(cx, None);
     }
 
-    /// An operator's choice of a state counts as an agreement.
-    pub(super) const fn on_adopted(&mut self) {
-        self.rounds.history = History::AGREED;
-    }
-
     /// No earlier comparison applies to the state.
     pub(super) fn reverify<I: Io>(&mut self, cx: &Context<'_, I>) {
         self.unsent.clear();

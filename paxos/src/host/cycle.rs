@@ -626,9 +626,7 @@ impl Parts {
                 if !cx.group.is_witness() {
                     cx.refresh_interpreter();
                 }
-                if self.repair.on_restored(cx) {
-                    self.audit.on_adopted();
-                }
+                self.repair.on_restored(cx);
             }
             Done::RestoreInterrupted { upto, machine, why } => {
                 self.snapshots.on_restore_interrupted(cx, upto, machine, &why);

@@ -526,18 +526,18 @@ impl Repair {
         self.publish(cx);
     }
 
-    /// The machine has a peer's state now. Returns whether an operator has chosen that.
-    pub(super) fn on_restored<I: Io>(&mut self, cx: &mut Context<'_, I>) -> bool {
+    /// The machine has a peer's state now.
+    pub(super) fn on_restored<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         self.is_kept = false;
         let was_disputed = mem::take(&mut self.is_disputed);
         let finding = self.case.take().map(|case| case.finding);
         let behind = || was_disputed.then(|| Finding { why: BEHIND.into(), ..Finding::default() });
-        let Some(finding) = finding.or_else(behind) else { return false };
+        let Some(finding) = finding.or_else(behind) else { return };
         // Any later replacement is counted too, because it may overwrite the second copy.
         if self.replaced.is_some() || matches!(finding.ground, None | Some(Ground::Difference)) {
             self.replaced.get_or_insert_default().add(&finding);
         }
-        let Finding { why, ground, .. } = finding;
+        let why = finding.why;
         log!(warn, cx, why, "the state has been replaced by a peer's");
         cx.group.metrics.state_repairs.increment();
         if self.completed.len() == MAX_REPAIRS {
@@ -546,7 +546,6 @@ impl Repair {
         self.completed.push_back(cx.now);
         self.last = Some((cx.now, Ok(why)));
         self.publish(cx);
-        ground == Some(Ground::Choice)
     }
 }
 

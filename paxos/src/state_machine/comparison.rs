@@ -54,6 +54,11 @@ impl Digests {
         Self { epoch: Some(epoch), ..self }
     }
 
+    /// Whether states with this digest may still differ; see [`incomplete`](Self::incomplete).
+    pub const fn is_incomplete(&self) -> bool {
+        self.epoch.is_some()
+    }
+
     /// Changes the digest as a wrapper changes the result of [`DigestSource::compute`].
     #[must_use]
     pub fn map(self, change: impl FnOnce(u64) -> u64) -> Self {

@@ -224,7 +224,9 @@ impl Shard<'_> {
         let second = self.group(self.nodes[1]).unwrap();
         assert_eq!(second.differences().await.unwrap().sets.len(), 3);
         self.right.attend();
-        second.adopt_state(NodeId(self.nodes[0])).await.unwrap();
+        for node in &self.nodes[1..] {
+            self.group(*node).unwrap().adopt_state(NodeId(self.nodes[0])).await.unwrap();
+        }
         assert_eq!(self.agreed().await, chosen);
     }
 

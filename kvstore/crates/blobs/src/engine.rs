@@ -192,8 +192,12 @@ mod tests {
                 }
                 let is_reported = store.check_files().is_err();
                 drop(store);
+                // A compaction may have written a later version of it.
+                let is_rewritten = file.exists();
                 assert!(has_blob() || is_reported, "{} is needed", file.display());
-                fs::rename(&lost, &file).unwrap();
+                if !is_rewritten {
+                    fs::rename(&lost, &file).unwrap();
+                }
                 assert!(has_blob(), "a start without {} has destroyed data", file.display());
                 fs::remove_dir_all(&copy).unwrap();
             }

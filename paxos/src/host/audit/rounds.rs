@@ -55,6 +55,8 @@ pub(super) struct Rounds {
     differing: BTreeMap<NodeId, bool>,
     /// Likewise for [`DigestComparison::is_disputed`].
     disputed: Option<bool>,
+    /// That of this replica's last report.
+    release: Option<u64>,
     pub(super) history: History,
     pub(super) scans: Scans,
     /// When this replica next requests a round; `None` once it is verified.
@@ -80,6 +82,7 @@ impl Rounds {
             reported: BTreeMap::new(),
             differing: BTreeMap::new(),
             disputed: None,
+            release: None,
             history,
             scans: Scans::NONE,
             request_at: Some(now.plus(MIN_PAUSE)),
@@ -259,6 +262,17 @@ impl Rounds {
         if reports.len() == MAX_MEMBERS || reports.insert(from, (storage, report)).is_some() {
             return Vec::new();
         }
+        // This replica may have missed the round, so its release is remembered.
+        let release_of = |report: &Report| report.strict.map(|strict| strict.release);
+        if from == self.own {
+            self.release = release_of(&report);
+        }
+        let release = self.release.or_else(|| release_of(&report));
+        if !round.is_full() && reports.values().any(|(_, it)| release_of(it) != release) {
+            let slowest = reports.values().map(|(_, it)| it.cost).max().unwrap_or_default();
+            let pause = slowest.saturating_mul(ROLLOUT_COST_FACTOR).max(INTERVAL);
+            self.affordable_at = self.affordable_at.min(now.plus(pause));
+        }
         let Some((_, own)) = reports.get(&self.own) else { return Vec::new() };
         let mut mismatches = Vec::new();
         let is_newly_compared = |peer: NodeId| peer != self.own && (from == self.own || from == peer);
@@ -292,7 +306,6 @@ impl Rounds {
         };
         let relation = |report: &Report| Relation::of(&own, report);
         let mut all = reports.values().map(|(_, report)| report);
-        let slowest = all.clone().map(|report| report.cost).max().unwrap_or_default();
         let is_decided =
             all.any(|right| tally.is_quorum(|report| Relation::of(right, report) == Relation::Equal));
         let vote = tally.vote();
@@ -309,10 +322,6 @@ impl Rounds {
         different.retain(|peer| self.differing.contains_key(peer));
         if is_agreement {
             self.history.note_agreement(round.is_full());
-        }
-        if !other_releases.is_empty() && !round.is_full() {
-            let pause = slowest.saturating_mul(ROLLOUT_COST_FACTOR).max(INTERVAL);
-            self.affordable_at = self.affordable_at.min(now.plus(pause));
         }
         if has_diverged && !is_confirmed {
             self.disputed = Some(round.is_full());
@@ -378,6 +387,19 @@ mod tests {
         }
         let verdict = audit.evaluate(at(5), ROUND, &voters()).unwrap();
         assert!(verdict.do_releases_differ && verdict.comparison.different == [NodeId(2)]);
+        audit.on_entry(Slot(10));
+        assert_eq!(audit.start_at(), Some(at(55)));
+    }
+
+    #[test]
+    fn a_leader_that_misses_a_round_of_a_rollout_starts_the_next_as_early() {
+        let mut audit = leader();
+        let next = Round { nonce: 1, ..ROUND };
+        for (round, node, report) in
+            [(ROUND, 1, report(7, 1, 0)), (next, 2, report(7, 2, 5)), (next, 3, report(7, 2, 4))]
+        {
+            audit.on_report(at(5), round, (NodeId(node), StorageId(1)), report, &voters());
+        }
         audit.on_entry(Slot(10));
         assert_eq!(audit.start_at(), Some(at(55)));
     }

@@ -116,7 +116,7 @@ fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Opt
     let max_lag = if group.applied < replica.recovered_upto() { 0 } else { MAX_READY_LAG_SLOTS };
     let obstacle = replica.in_sync_at(group, max_lag).obstacle;
     let why = match (obstacle, replica.condition()) {
-        (None | Some(Obstacle::LostState), Condition::Withheld) => "its state awaits a repair",
+        (None | Some(Obstacle::LostState), Condition::Withheld) => "it withholds its state",
         (None | Some(Obstacle::LostState), Condition::Standby { awaits_upgrade: false }) => {
             "it is on standby"
         }

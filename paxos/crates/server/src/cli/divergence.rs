@@ -79,7 +79,7 @@ impl Replicas {
                     "the majority has outvoted node {donor} and replaced its state, which 'backup save --replaced' recovers"
                 )));
             }
-            // Once the donor has a majority, the others repair themselves, and cannot be compared meanwhile.
+            // A replica that is being repaired cannot be compared meanwhile.
             if found.missing.iter().any(|(node, _)| self.at(*node).is_ok())
                 && !replaced.is_empty()
                 && retries.next().is_some()

@@ -291,6 +291,13 @@ impl<M: Machines> Replay<M> {
         frozen.map(|frozen| frozen.compute(&|| false)).transpose().context("cannot compute a digest")
     }
 
+    /// SQLite's digest covers only changes, so it also matches if a row has differed all along.
+    fn is_digest_incomplete(&mut self) -> Result<bool> {
+        let frozen = M::machine(&mut self.opened).freeze_digest();
+        let digests = frozen.map(|frozen| frozen.compute_all(&|| false)).transpose();
+        Ok(digests.context("cannot compute a digest")?.is_none_or(|digests| digests.is_incomplete()))
+    }
+
     fn apply(&mut self, skipped: Vec<ApplyCommand>) -> Result<()> {
         let machine = M::machine(&mut self.opened);
         let upto = self.reached.slot;
@@ -336,7 +343,9 @@ impl<M: Machines> Replay<M> {
         self.next_comparison = Some(due + 10 * began.elapsed().saturating_sub(CHEAP_DIGEST));
         if actual == recorded.value {
             self.reached.matched += 1;
-            self.reached.disputed = None;
+            if self.reached.disputed.is_some() && !self.is_digest_incomplete()? {
+                self.reached.disputed = None;
+            }
             let difference = self.reached.difference.take();
             self.reached.overruled = self.reached.overruled.or(difference);
             self.reached.reinterpreted.iter_mut().for_each(|it| it.right_upto = self.reached.slot);

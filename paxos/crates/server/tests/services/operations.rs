@@ -137,6 +137,7 @@ fn an_operator_chooses_an_outvoted_database_and_dismisses_one_that_a_vote_has_re
     (1..=2).for_each(|node| cluster.stop(node));
     (1..=3).for_each(|node| cluster.start(node, ""));
     eventually("proves nothing", || status(&cluster));
+    eventually("exit 4", || format!("exit {}", cluster.run(&cluster.remote("status")).0));
     cluster.expect(&cluster.remote("member adopt 3"), 1, "--force");
     cluster.admin("member adopt 3 --force");
     (1..=3).for_each(|node| _ = eventually("9 200", || cluster.get(node, "/stock/naila")));
@@ -154,6 +155,42 @@ fn an_operator_chooses_an_outvoted_database_and_dismisses_one_that_a_vote_has_re
     assert!(replaced[0] == replaced[1] && cluster.path("2/snapshots/group-1/replaced-again").exists());
     assert!(cluster.admin("member dismiss 2").contains("is dismissed"));
     assert!(!status(&cluster).contains("member dismiss"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn equal_changes_do_not_confirm_a_database_that_an_adoption_has_rejected() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::secure("orders");
+    sqlite(&cluster.path("shop.db"), SHOP);
+    cluster.bootstrap("--import shop.db");
+    rename_in_file(&mut cluster, 3, "nails", "naila");
+    fs::remove_file(cluster.path("3/orders.db-tmp/checksums")).unwrap();
+    let archive = cluster.path("archive");
+    let url = format!("file://{}", archive.display());
+    let bases = || {
+        let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten().map(|it| it.path());
+        let mut bases: Vec<_> = entries(&archive).flat_map(|it| entries(&it.join("1/base"))).collect();
+        bases.retain(|base| !base.to_string_lossy().contains('#'));
+        bases.sort();
+        bases
+    };
+    (1..=2).for_each(|node| cluster.stop(node));
+    (1..=2).for_each(|node| cluster.start(node, &format!("--archive {url}")));
+    eventually("true", || (!bases().is_empty()).to_string());
+    cluster.start(3, &format!("--archive {url}"));
+    eventually("proves nothing", || cluster.run(&cluster.remote("status")).1.replace('\n', " "));
+    cluster.admin("member adopt 3 --force");
+    eventually("true", || (bases().len() > 1).to_string());
+    eventually("exit 0", || format!("exit {}", cluster.run(&cluster.remote("status")).0));
+    (1..=3).for_each(|node| cluster.stop(node));
+
+    let verify = format!("archive verify {url} --to latest");
+    cluster.ok(&verify);
+    bases().iter().skip(1).for_each(|base| fs::remove_file(base).unwrap());
+    cluster.expect(&verify, 1, "may have differed");
 }
 
 #[test]

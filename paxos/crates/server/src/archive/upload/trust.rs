@@ -121,7 +121,7 @@ impl Trust {
         (self.has_listed_bases && self.awaits_base()).then(|| {
             let why = format!(
                 "a replica's state has differed or was replaced at slot {end}, and the leader has not uploaded a base \
-                 snapshot since; if it runs release 0.2.5 or older, transfer the leadership"
+                 snapshot since; if this lasts, transfer the leadership"
             );
             (end, why)
         })
