@@ -114,7 +114,8 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
         }
         oracle::executed(self.shard, self.executed, &command);
         if RELEASE == FAULTY && matches!(&command, Command::Append(_, text) if text.len() == TRIGGERS_BUG) {
-            self.ring.get_mut()[0] += 1;
+            // The elements stay distinct, so that each rotation shows in the first.
+            self.ring.get_mut()[0] += 4;
         }
         match command {
             Command::Append(..) => _ = self.seal_at.get_or_insert(now + SECOND / 2),

@@ -76,9 +76,12 @@ impl<'a> RightState<'a> {
     fn check_loss(&self, group: &Group) {
         let node = group.node().0;
         let has_copy = self.cluster.hardware[&node].snapshots.open_aside(self.shard).unwrap().is_some();
-        let is_reported = group.alarms().list().iter().any(|alarm| alarm.kind == AlarmKind::StateReplaced);
-        let was_behind = group.last_repair().is_some_and(|(_, why)| why.contains("fell behind"));
-        if !(self.is_attended.get() || (was_behind && has_copy && is_reported)) {
+        let report = group.alarms().list().into_iter().find(|alarm| alarm.kind == AlarmKind::StateReplaced);
+        // Only the report outlasts a restart, but it names only the first cause.
+        let mut causes =
+            group.last_repair().map(|(_, why)| why).into_iter().chain(report.clone().map(|it| it.text));
+        let was_behind = causes.any(|why| why.contains("fell behind"));
+        if !(self.is_attended.get() || (was_behind && has_copy && report.is_some())) {
             oracle::violation(format!("node {node} had the last right state, and has lost it"));
         }
     }

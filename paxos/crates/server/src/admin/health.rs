@@ -403,11 +403,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_dispute_and_a_lost_majority_take_a_working_cluster_down() {
+    fn only_a_difference_and_a_lost_majority_take_a_working_cluster_down() {
         for &kind in AlarmKind::ALL {
             let mut all = three(Some(1));
             raise(&mut all[1], kind);
-            let is_down = matches!(kind, AlarmKind::StateDisputed | AlarmKind::NoMajority);
+            let is_down =
+                matches!(kind, AlarmKind::StateDisputed | AlarmKind::StateDiffers | AlarmKind::NoMajority);
             check(&all, if is_down { Health::Down } else { Health::Warning }, "");
         }
     }
