@@ -16,7 +16,7 @@ const DISPUTED: &str = ", and no majority confirms it";
 const NO_MAJORITY: &str = ": start them, or recover the cluster";
 
 /// The kinds that a reader recognizes. A start precedes those that it extends.
-const MARKED: [AlarmKind; 12] = [
+const MARKED: [AlarmKind; 13] = [
     AlarmKind::Quarantined,
     AlarmKind::Paused,
     AlarmKind::PoisonCommand,
@@ -24,6 +24,7 @@ const MARKED: [AlarmKind; 12] = [
     AlarmKind::Withheld,
     AlarmKind::Standby,
     AlarmKind::StateDisputed,
+    AlarmKind::StateDiffers,
     AlarmKind::NoMajority,
     AlarmKind::WitnessBehind,
     AlarmKind::CertificateRejected,
@@ -69,7 +70,11 @@ pub(crate) fn write(program: Program, alarm: &AlarmReport) -> String {
     let sentence = format!("{}{start}{}{end}", alarm.subject(), alarm.text);
     // A text may quote a client, whose words must not pass for a marker.
     let is_ending = |marker: &str| end.is_empty() && sentence.ends_with(marker);
-    let stop = if [EXPORT, "skip'", "or recover the cluster"].into_iter().any(is_ending) { "." } else { "" };
+    let stop = if [EXPORT, "skip'", "member diff'", "or recover the cluster"].into_iter().any(is_ending) {
+        "."
+    } else {
+        ""
+    };
     let sentence = if kind == AlarmKind::StateDisputed {
         sentence
     } else {
@@ -83,7 +88,7 @@ pub(super) fn read(program: Program, sentence: &str) -> AlarmReport {
     let in_group = number_after::<u32>("group ", sentence);
     let peer = number_after::<u64>("witness ", sentence).map(|(peer, _)| peer);
     let recognize = |kind: AlarmKind| {
-        let is_of_group = kind <= AlarmKind::StateDisputed;
+        let is_of_group = kind <= AlarmKind::StateDiffers;
         let (group, rest) =
             if is_of_group { in_group.map(|(group, rest)| (Some(group), rest))? } else { (None, sentence) };
         let (start, end) = markers(program, kind, peer);
@@ -143,9 +148,14 @@ mod tests {
 
     #[test]
     fn no_wording_and_no_quotation_changes_what_a_sentence_is_taken_for() {
-        let quotations =
-            [EXPORT, "see 'test skip'", DISPUTED, NO_MAJORITY].map(|it| format!("has halted: no key {it}"));
-        let is_new = |kind| matches!(kind, AlarmKind::Paused | AlarmKind::Waiting | AlarmKind::Withheld);
+        let quotations = [EXPORT, "see 'test skip'", "; see 'test member diff'", DISPUTED, NO_MAJORITY]
+            .map(|it| format!("has halted: no key {it}"));
+        let is_new = |kind| {
+            matches!(
+                kind,
+                AlarmKind::Paused | AlarmKind::Waiting | AlarmKind::Withheld | AlarmKind::StateDiffers
+            )
+        };
         for &kind in AlarmKind::ALL {
             for text in quotations.iter().map(String::as_str).chain(["is reworded"]) {
                 let sentence = write(PROGRAM, &alarm(kind, text));
