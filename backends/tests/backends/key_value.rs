@@ -446,6 +446,8 @@ async fn a_commit_that_fails_after_the_last_command_raises_an_alarm_until_it_suc
     let mut alarm = group.poison();
     alarm.wait_for(|it| it.as_ref().is_some_and(|it| it.state == PoisonState::Waiting)).await.unwrap();
     disk.free();
+    // A retry that has begun before the space was freed may still fail.
+    while query().await.is_err() {}
     alarm.wait_for(Option::is_none).await.unwrap();
     assert!(query().await.unwrap().len() > 5 << 20);
     node.shutdown().await.unwrap();
