@@ -379,6 +379,14 @@ impl Liveness {
         self.time.wall_clock()
     }
 
+    /// Like [`health`](Self::health), without what a peer has announced before its connection broke. It may have been upgraded.
+    pub(crate) fn health_since_connected(&self) -> Vec<PeerHealth> {
+        let mut health = self.health();
+        let peers = lock(&self.peers);
+        health.iter_mut().filter(|it| !peers.takes_announcements(it.node)).for_each(|it| it.announced = None);
+        health
+    }
+
     pub(crate) fn health(&self) -> Vec<PeerHealth> {
         let now = self.clock.now();
         let (health, mut announcements, mut wall_clocks) = {

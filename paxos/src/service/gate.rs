@@ -84,7 +84,9 @@ impl Gate {
             if versions != *lock(&self.published.settled_versions) && self.group.read_barrier().await.is_ok()
             {
                 sleep(ANNOUNCEMENT_TIMEOUT).await;
-                *lock(&self.published.settled_versions) = versions;
+                if versions == Some(self.versions()) {
+                    *lock(&self.published.settled_versions) = versions;
+                }
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -96,7 +98,7 @@ impl Gate {
 
     pub(super) fn versions(&self) -> Versions {
         let own = (self.group.node(), self.own_version);
-        let peers = self.liveness.health();
+        let peers = self.liveness.health_since_connected();
         let members = Versions::of(own, &self.membership.borrow(), &peers);
         match self.liveness.cluster.get() {
             Some(cluster) => members.within(Versions::of(own, &cluster.borrow(), &peers)),
