@@ -53,7 +53,7 @@ const MAX_LAG_SLOTS: u64 = 1_024;
 /// A machine whose contents are scanned also scrubs itself, so its health is checked this often in an idle group.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a rebuilt replica waits for its first comparison before it counts as in sync without one.
+/// How long a rebuilt replica that is not in a dispute waits for a comparison before it counts as in sync without one.
 const MAX_REPLAY_CHECK: Duration = Duration::from_secs(15);
 
 pub(super) struct Audit {
@@ -69,8 +69,8 @@ pub(super) struct Audit {
     wake_at: Option<Time>,
     /// The last digests of a replica on standby, which its peers must not count.
     unsent: VecDeque<(Round, Report)>,
-    /// Set while a rebuilt replica has only replayed the log. That does not give a state that an operator has adopted, so
-    /// the next replica must not be rebuilt yet.
+    /// Set from the rebuild of a replica by replay until a majority confirms its state. A replay does not give a state that an
+    /// operator has adopted, and a repaired replica has no independent vote yet, so the next one must not be rebuilt.
     unchecked_until: Option<Time>,
 }
 
@@ -177,9 +177,10 @@ impl Audit {
 
     /// A snapshot is about to replace the state.
     pub(super) fn on_restore<I: Io>(&mut self, cx: &Context<'_, I>) {
+        let is_repair_of_replay = self.unchecked_until.is_some() && self.compared > Slot::ZERO;
+        self.set_unchecked(cx, is_repair_of_replay.then(|| cx.now.plus(MAX_REPLAY_CHECK)));
         self.reverify(cx);
         self.rounds.history = History::default();
-        self.set_unchecked(cx, None);
     }
 
     /// No earlier comparison applies to the state.
@@ -212,7 +213,7 @@ impl Audit {
             *at = now.plus(HEALTH_INTERVAL);
         }
         if self.unchecked_until.is_some_and(|until| until <= now) {
-            self.set_unchecked(cx, None);
+            self.set_unchecked(cx, self.rounds.is_disputed().then(|| now.plus(MAX_REPLAY_CHECK)));
         }
         if let Some(computation) = &self.computation
             && cx.machine.steps.is_restore_next()

@@ -104,6 +104,10 @@ impl Rounds {
         self.differing.len()
     }
 
+    pub(super) const fn is_disputed(&self) -> bool {
+        self.disputed.is_some()
+    }
+
     /// When a request or a round is due. An idle, verified replica has no timer.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.leader?;
