@@ -35,6 +35,8 @@ pub(super) struct Cluster {
     pub(super) world: Arc<World>,
     pub(super) processes: Arc<Processes>,
     pub(super) target: Target,
+    /// Those of the state that the operator has chosen, unless the log gives it too.
+    pub(super) adopted_flaws: tokio::sync::watch::Sender<Option<u32>>,
     urls: Urls,
     machines: Vec<Arc<Machine>>,
     /// By machine. It is locked while the node stops.
@@ -86,6 +88,7 @@ impl Cluster {
             machines: (1..=count).map(|node| Arc::new(Machine::new(Arc::clone(&world), node))).collect(),
             supervisors: (1..=count).map(|_| None.into()).collect(),
             processes: Arc::default(),
+            adopted_flaws: tokio::sync::watch::Sender::default(),
             state: Mutex::new(state),
             world,
             target,

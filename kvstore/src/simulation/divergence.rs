@@ -1,10 +1,10 @@
 //! Replicas of the [service](super::service) whose memory fails, and the operator who chooses a state.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use paxos::{NodeId, Read, Slot};
 use paxos_server::{GROUP, admin::Action};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{cluster::Cluster, observed::Program, operator::eventually, service::Query, world::pause};
 
@@ -21,6 +21,7 @@ pub(super) async fn cause(cluster: &Cluster) -> Result<(), String> {
     // A crash may end a divergence before anything has noticed it.
     while repairs() == before {
         cluster.wait_until_ready().await?;
+        cluster.adopted_flaws.send_replace(None);
         let mut members = cluster.members_with_data();
         fastrand::shuffle(&mut members);
         let leads = |node: &u64| {
@@ -37,6 +38,7 @@ pub(super) async fn cause(cluster: &Cluster) -> Result<(), String> {
         let adopts_from = Instant::now() + if count == 1 { REPAIR_TIMEOUT } else { Duration::ZERO };
         let had = flaws(cluster, members[0], 0).await;
         let kept = eventually("one state", async || unify(cluster, donor, adopts_from).await).await?;
+        cluster.adopted_flaws.send_replace(Some(kept).filter(|kept| *kept != 0));
         if repairs() > before && had.is_ok_and(|had| had != 0) {
             cluster.world.reach(if kept == 0 {
                 "a diverged leader is repaired"
@@ -46,6 +48,39 @@ pub(super) async fn cause(cluster: &Cluster) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// A new disk replays the log, which does not give an adopted state. If its peers have restarted since they last agreed, they
+/// cannot outvote it, and the operator chooses again.
+pub(super) async fn respond(cluster: &Cluster) -> Infallible {
+    loop {
+        sleep(REPAIR_TIMEOUT).await;
+        let Some(adopted) = *cluster.adopted_flaws.borrow() else { continue };
+        let members = cluster.members_with_data();
+        let mut donors = Vec::new();
+        let mut others = Vec::new();
+        for node in members {
+            let found = flaws(cluster, node, 0).await;
+            if found == Ok(adopted) { donors.push(node) } else { others.push((node, found)) }
+        }
+        if *cluster.adopted_flaws.borrow() != Some(adopted) {
+            continue;
+        }
+        let Some(donor) = donors.first() else {
+            if others.iter().all(|(_, found)| found.is_ok()) {
+                cluster.world.violation(format_args!("the adopted state is lost: {others:?}"));
+            }
+            continue;
+        };
+        for (node, _) in others {
+            adopt(cluster, node, *donor).await;
+        }
+    }
+}
+
+async fn adopt(cluster: &Cluster, node: u64, donor: u64) {
+    let outcome = cluster.request(node, &Action::Adopt { donor: NodeId(donor) }.into()).await;
+    cluster.world.event(format_args!("node {node} is asked to adopt the state of node {donor}: {outcome:?}"));
 }
 
 /// Returns the flaws that all replicas have, or else takes a step toward that.
@@ -64,10 +99,7 @@ async fn unify(cluster: &Cluster, donor: u64, adopts_from: Instant) -> Result<u3
     cluster.processes.running(donor).iter().flat_map(Program::groups).for_each(|it| it.compare_digests());
     pause(0..2_000).await;
     for node in others.into_iter().filter(|_| Instant::now() >= adopts_from) {
-        let outcome = cluster.request(node, &Action::Adopt { donor: NodeId(donor) }.into()).await;
-        cluster
-            .world
-            .event(format_args!("node {node} is asked to adopt the state of node {donor}: {outcome:?}"));
+        adopt(cluster, node, donor).await;
     }
     Err(format!("the replicas that serve have the flaws {serving:?}"))
 }

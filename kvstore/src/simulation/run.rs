@@ -28,6 +28,7 @@ use super::{
     clocks,
     cluster::{Cluster, MAX_MEMORY, Urls},
     disturbances::disturb,
+    divergence,
     feature::Feature,
     incidents::cause_incidents,
     ledger::Ledger,
@@ -146,6 +147,7 @@ async fn exercise(world: &Arc<World>) -> Result<(), String> {
         failed = Box::pin(follow) => failed.map(drop),
         Err(violation) = Box::pin(monitor::watch(cluster, &archive)) => Err(violation),
         never = Box::pin(poison::respond(cluster)) => match never {},
+        never = Box::pin(divergence::respond(cluster)) => match never {},
         result = Box::pin(checked) => result,
     }
 }

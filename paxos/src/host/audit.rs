@@ -53,8 +53,8 @@ const MAX_LAG_SLOTS: u64 = 1_024;
 /// A machine whose contents are scanned also scrubs itself, so its health is checked this often in an idle group.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a rebuilt replica that is not in a dispute waits for a comparison before it counts as in sync without one.
-const MAX_REPLAY_CHECK: Duration = Duration::from_secs(15);
+/// How long an unconfirmed replica that is not in a dispute waits for a comparison before it counts as in sync without one.
+const MAX_UNCHECKED: Duration = Duration::from_secs(15);
 
 pub(super) struct Audit {
     rounds: Rounds,
@@ -69,8 +69,8 @@ pub(super) struct Audit {
     wake_at: Option<Time>,
     /// The last digests of a replica on standby, which its peers must not count.
     unsent: VecDeque<(Round, Report)>,
-    /// Set from the rebuild of a replica by replay until a majority confirms its state. A replay does not give a state that an
-    /// operator has adopted, and a repaired replica has no independent vote yet, so the next one must not be rebuilt.
+    /// Set from a replay of the whole log by a new disk, or from a repair, until a majority confirms the state. A replay does not
+    /// give a state that an operator has adopted, and a copy has no independent vote, so the next replica must not be replaced yet.
     unchecked_until: Option<Time>,
 }
 
@@ -126,10 +126,10 @@ impl Audit {
 
     pub(super) fn on_membership<I: Io>(&mut self, cx: &Context<'_, I>) {
         let Identity { node, storage, .. } = cx.group.identity;
-        let is_rebuilt =
-            cx.group.membership.member(node).is_some_and(|own| own.storage.is_some_and(|it| it != storage));
-        if is_rebuilt && self.rounds.history.is_unchecked_replay() && !cx.group.is_witness() {
-            self.set_unchecked(cx, Some(cx.now.plus(MAX_REPLAY_CHECK)));
+        let is_new_disk =
+            cx.group.membership.member(node).is_none_or(|own| own.storage.is_some_and(|it| it != storage));
+        if is_new_disk && self.rounds.history.is_unchecked_replay() && !cx.group.is_witness() {
+            self.set_unchecked(cx, Some(cx.now.plus(MAX_UNCHECKED)));
         }
     }
 
@@ -177,8 +177,7 @@ impl Audit {
 
     /// A snapshot is about to replace the state.
     pub(super) fn on_restore<I: Io>(&mut self, cx: &Context<'_, I>) {
-        let is_repair_of_replay = self.unchecked_until.is_some() && self.compared > Slot::ZERO;
-        self.set_unchecked(cx, is_repair_of_replay.then(|| cx.now.plus(MAX_REPLAY_CHECK)));
+        self.set_unchecked(cx, (self.rounds.differing_peers() > 0).then(|| cx.now.plus(MAX_UNCHECKED)));
         self.reverify(cx);
         self.rounds.history = History::default();
     }
@@ -213,7 +212,7 @@ impl Audit {
             *at = now.plus(HEALTH_INTERVAL);
         }
         if self.unchecked_until.is_some_and(|until| until <= now) {
-            self.set_unchecked(cx, self.rounds.is_disputed().then(|| now.plus(MAX_REPLAY_CHECK)));
+            self.set_unchecked(cx, self.rounds.is_disputed().then(|| now.plus(MAX_UNCHECKED)));
         }
         if let Some(computation) = &self.computation
             && cx.machine.steps.is_restore_next()
@@ -232,6 +231,7 @@ impl Audit {
             if status.membership.member(cx.group.identity.node).is_some() {
                 // The only replica agrees with itself.
                 self.rounds.history = History::AGREED;
+                self.set_unchecked(cx, None);
             }
             return cx.group.metrics.digest_mismatches.set(0);
         }

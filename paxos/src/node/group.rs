@@ -551,7 +551,7 @@ impl Group {
 
     /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
     /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not. One that has
-    /// been rebuilt from the log is [behind](Obstacle::Behind) until a majority confirms its state, or for 15 s if no peer differs.
+    /// been repaired, or has joined by replaying the log, is [behind](Obstacle::Behind) until a majority confirms its state, or for 15 s if no peer differs.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
         self.in_sync_at(&self.status_without_digest().await, max_lag_slots)
     }
