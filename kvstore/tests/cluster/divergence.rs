@@ -245,7 +245,8 @@ fn after_a_fork_the_restored_node_is_blamed_and_the_lost_writes_can_be_exported(
 
     for _ in 0..2 {
         cluster.start_node(leader);
-        let alarm = until_alarm(&cluster, leader, &format!("the disk of node {restored} was rolled back"));
+        let alarm =
+            until_alarm(&cluster, leader, &format!("because the disk of node {restored} was rolled back"));
         assert!(alarm.contains("only copy") && alarm.contains("backup save"), "{alarm}");
         cluster.kill(leader);
     }
