@@ -19,6 +19,10 @@ pub(crate) enum Bug {
     RestoreAcceptsWrites,
     /// A first member that has lost its disk restores again, without asking the other members or waiting for them.
     RestoreRunsBesideCluster,
+    /// A TTL that is set while a step of cluster time is pending loses that step.
+    LagIsNotLogged,
+    /// Commands see a key until the leader's `TICK` has removed it.
+    ExpiryAwaitsTick,
 }
 
 #[cfg(test)]

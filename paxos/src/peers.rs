@@ -292,6 +292,13 @@ impl Peers {
         round_trip(beat, self.incarnation, now)
     }
 
+    /// Whether the last heartbeat of `peer` echoes one that was sent at `since` or later.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn has_answered(&self, peer: NodeId, since: Time) -> bool {
+        let echo = self.watched.get(&peer).and_then(|peer| peer.last?.0.echo);
+        echo.is_some_and(|echo| echo.incarnation == self.incarnation && echo.sent_micros >= micros(since))
+    }
+
     /// Bounds on each peer's wall clock at `now`, since the Unix epoch, for the peers with which a round trip
     /// has completed. Unlike the estimate in [`announcements`](Self::announcements), the bounds hold no
     /// matter how long the heartbeats were delayed.
@@ -379,7 +386,9 @@ impl Peers {
 fn round_trip(back: Beat, incarnation: Incarnation, now: Time) -> Option<Duration> {
     let echo = back.echo.filter(|echo| echo.incarnation == incarnation)?;
     let away = micros(now).checked_sub(echo.sent_micros)?;
-    away.checked_sub(echo.held_micros).map(Duration::from_micros)
+    // While NTP slews one of the clocks, by up to a twelfth, the hold time can exceed a short round trip.
+    let is_possible = echo.held_micros - echo.held_micros / 8 <= away;
+    is_possible.then(|| Duration::from_micros(away.saturating_sub(echo.held_micros)))
 }
 
 pub(crate) fn micros(time: Time) -> u64 {

@@ -102,7 +102,8 @@ pub(crate) fn command(request: &Request) -> Option<Vec<String>> {
         Action::Diff => words!["KV.MEMBER", "DIFF"],
         Action::Adopt { donor } => words!["KV.MEMBER", "ADOPT", donor],
         Action::Dismiss { node } => words!["KV.MEMBER", "DISMISS", node],
-        // These two have no options.
+        // These three have no options.
+        Action::StepTime => return Some(words!["KV.MEMBER", "STEP-TIME"]),
         Action::Placement(change) => return Some(placement_command(change)),
         Action::Poison => return Some(words!["KV.SKIP"]),
         Action::Skip { slot, command: None } => words!["KV.SKIP", slot],

@@ -37,12 +37,15 @@ impl Fingerprint {
     }
 
     /// Like [`of_value`](Self::of_value). May read from disk.
-    pub(crate) fn of_record(record: &Record, clock_lead: u64, horizon: u64) -> Option<Self> {
+    pub(crate) fn of_record(record: &Record, clock_offset: i64, horizon: u64) -> Option<Self> {
         let digest = match record.kind() {
             Kind::String => string_digest(record.string_len(), |range| record.read_string(range)),
-            _ => collection_digest(parts(record).map(|part| part.expiring_earlier(clock_lead)), horizon)?,
+            _ => collection_digest(parts(record).map(|part| part.expiring_earlier(clock_offset)), horizon)?,
         };
-        Some(Self { digest, expires_at: record.expires_at().map(|time| time.saturating_sub(clock_lead)) })
+        Some(Self {
+            digest,
+            expires_at: record.expires_at().map(|time| time.saturating_add_signed(-clock_offset)),
+        })
     }
 }
 

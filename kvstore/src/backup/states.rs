@@ -257,19 +257,23 @@ pub(super) fn begin<W: Write>(to: W, header: &Header, first: &Store) -> io::Resu
 
 pub(super) fn write_state(file: &mut Writer<impl Write>, state: Store) -> io::Result<()> {
     let mut commands = BytesMut::new();
+    // A restored cluster starts at the date, which takes a step that is pending here.
+    let postponement = state.postponement();
     state.try_drain_records(|database, stored| {
+        let later = postponement(stored);
         let record = Record {
             kind: stored.kind(),
             is_more: false,
             database,
             revision: stored.revision(),
-            deadline: stored.expires_at(),
+            deadline: stored.expires_at().map(|time| time.saturating_add(later)),
             key: stored.key(),
             value: &[],
         };
         let len = stored.string_len();
         if record.kind != Kind::String {
-            for (number, batch) in extras(stored).commands(record.key, parts(stored)).enumerate() {
+            let parts = Box::new(parts(stored).map(move |part| part.expiring_earlier(-later.cast_signed())));
+            for (number, batch) in extras(stored).commands(record.key, parts).enumerate() {
                 commands.clear();
                 part::encode_commands(batch, &mut commands);
                 file.record(&Record { is_more: number > 0, value: &commands, ..record })?;

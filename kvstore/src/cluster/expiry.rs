@@ -1,13 +1,13 @@
-//! Active expiry: the leader of a group proposes the removal of expired keys, and logs how far its clock is ahead.
+//! Active expiry: the leader of a group proposes the removal of expired keys, and logs how far its clock is from the date.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvstore_engine::{ClusterVersion, MAX_EXPIRED_PER_TICK, Reply, codec::Header, op};
+use kvstore_engine::{CLOCK_TOLERANCE_MS, ClusterVersion, MAX_EXPIRED_PER_TICK, Reply, codec::Header, op};
 use paxos::{metrics::Counter, node::ClusterClock};
 
 use super::{
-    clock_lead,
+    clock_offset,
     peers::Peers,
     replica::{LOCAL, Replica},
     replicas::Replicas,
@@ -53,12 +53,13 @@ impl Expiry {
 
 /// Returns the number of removed keys.
 async fn check(replica: &Replica, clock: &ClusterClock) -> u64 {
-    clock_lead::update(replica, clock, LOCAL).await;
-    let next_expiry = replica.inspect(LOCAL, |machine| machine.store().next_expiry()).await.ok().flatten();
-    match clock.now_ms().zip(next_expiry) {
-        Some((now, next)) if next < now => tick(replica, now).await,
-        _ => 0,
-    }
+    let is_behind = clock_offset::update(replica, clock, LOCAL).await.is_some_and(|offset| offset < 0);
+    let read =
+        replica.inspect(LOCAL, |machine| Some((machine.store().next_expiry()?, machine.store().clock())));
+    let Some(((next, time), now)) = read.await.ok().flatten().zip(clock.timestamp_ms()) else { return 0 };
+    // The group recognizes a step by its length, so its clock must not skip otherwise.
+    let is_due = next < now || (is_behind && time + CLOCK_TOLERANCE_MS / 2 < now);
+    if is_due { tick(replica, now).await } else { 0 }
 }
 
 /// Removes one batch of expired keys, and returns their number.

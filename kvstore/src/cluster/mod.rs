@@ -7,7 +7,7 @@ mod announcement;
 mod availability;
 mod calls;
 mod chosen;
-mod clock_lead;
+mod clock_offset;
 mod copies;
 mod directory;
 mod expiry;
@@ -19,6 +19,7 @@ mod replica;
 mod replicas;
 mod sharding;
 mod state;
+mod timestamps;
 mod topology;
 mod version;
 mod view;
@@ -37,6 +38,7 @@ pub(crate) use self::{
     peers::Peers,
     replica::{LOCAL, Replica},
     state::Cluster,
+    timestamps::Stamp,
     topology::{SlotRange, Topology},
     version::VersionError,
     writer::{Proposal, WriteError},

@@ -19,6 +19,7 @@ use paxos::{
 };
 use tokio::sync::{Mutex, watch};
 
+use super::timestamps::Exemptions;
 use super::writer::{Proposal, WriteError, Writer};
 use crate::platform::Platform;
 
@@ -50,8 +51,9 @@ pub(crate) struct Replica {
     pub(crate) memory: OnceLock<GroupMemory>,
     /// Each update of the memory limit renews the group's credit, so writers that find it outdated share one update.
     pub(crate) updating_limit: Mutex<()>,
-    /// The group's [clock lead](super::clock_lead) at this node's last linearizable read of it.
-    pub(super) clock_lead: watch::Sender<Option<u64>>,
+    /// The group's [clock offset](super::clock_offset) at this node's last linearizable read of it.
+    pub(super) clock_offset: watch::Sender<Option<i64>>,
+    pub(super) exemptions: Arc<Exemptions>,
 }
 
 impl Replica {
@@ -74,7 +76,8 @@ impl Replica {
             last_totals: watch::Sender::new(None),
             memory: OnceLock::new(),
             updating_limit: Mutex::default(),
-            clock_lead: watch::Sender::new(None),
+            clock_offset: watch::Sender::new(None),
+            exemptions: Arc::default(),
         }
     }
 

@@ -7,8 +7,8 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals, op};
-use paxos::{GroupId, NodeId, ProposeError, node::Group, storage::Owner};
+use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
+use paxos::{GroupId, NodeId, node::Group, storage::Owner};
 use paxos_server::admin::LocalNode;
 use tokio::time::timeout;
 
@@ -17,7 +17,6 @@ use super::{
     announcement::{Announcement, GroupSet},
     availability::AvailabilityMonitor,
     calls::Calls,
-    clock_lead,
     copies::Copies,
     directory::Directory,
     expiry::Expiry,
@@ -29,7 +28,6 @@ use super::{
     topology::{SlotRange, Topology},
     version::VersionGate,
     view::View,
-    writer::{Proposal, WriteError},
 };
 use crate::{
     net::ListenerKind,
@@ -105,27 +103,9 @@ impl Cluster {
         }
     }
 
-    /// Cluster time in Unix milliseconds, once it is known.
+    /// This node's estimate of cluster time in Unix milliseconds, once it has one.
     pub(crate) fn now(&self) -> Option<u64> {
         self.peers.clock()?.now_ms()
-    }
-
-    /// Fails unless `replica`'s group will convert the absolute expiry times in `writes` correctly. Otherwise a key could
-    /// be acknowledged and expire at once.
-    pub(crate) async fn prepare_dates(
-        &self,
-        replica: &Replica,
-        writes: &[Proposal],
-    ) -> Result<(), WriteError> {
-        if writes.iter().any(Proposal::has_time)
-            && let Some(clock) = self.peers.clock()
-            && self.version.active() >= op::SET_CLOCK_LEAD.since
-            && !clock_lead::is_current(replica, clock)
-            && !Box::pin(clock_lead::refresh(replica, clock)).await
-        {
-            return Err(WriteError::Proposal(ProposeError::Expired));
-        }
-        Ok(())
     }
 
     /// How many milliseconds this machine's clock is ahead of the majority's.

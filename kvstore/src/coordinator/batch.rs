@@ -173,7 +173,8 @@ impl Batch {
     pub(crate) fn try_read(&mut self, cluster: &Cluster, group: usize) -> Option<Bytes> {
         let lane = &mut self.lanes[group];
         let query = lane.reads.first().filter(|query| query.len() <= MAX_DIRECT_QUERY_BYTES)?;
-        let reply = cluster.replicas.get(group)?.try_query(lane.consistency(self.epoch), query)?;
+        let replica = cluster.replicas.get(group).filter(|replica| cluster.is_exempt(replica, lane.read))?;
+        let reply = replica.try_query(lane.consistency(self.epoch), query)?;
         lane.reads.clear();
         lane.note_read(self.epoch);
         Some(reply)
@@ -238,15 +239,24 @@ impl Batch {
                 }
                 coordinator.update_limit(replica).await;
             }
-            if let Err(error) = coordinator.cluster.prepare_dates(replica, &lane.writes).await {
-                lane.fail_writes(&Failure::Write(error));
-                return false;
+            let mut stamp = None;
+            if !coordinator.cluster.try_stamp_writes(replica, &mut lane.writes) {
+                match coordinator.stamp_writes(departure, replica, &mut lane.writes).await {
+                    Ok(stamped) => stamp = stamped,
+                    Err(failure) => {
+                        lane.fail_writes(&failure);
+                        return false;
+                    }
+                }
             }
             let results = replica.write_batch(std::mem::take(&mut lane.writes));
             let results: Vec<_> =
                 results.await.into_iter().map(|result| result.map_err(Failure::Write)).collect();
             if results.iter().any(Result::is_ok) {
                 lane.confirmed_in = Some(epoch);
+                if let Some(stamp) = stamp {
+                    stamp.confirm(replica);
+                }
             }
             lane.results = results.into_iter();
             lane.results
@@ -260,21 +270,41 @@ impl Batch {
     /// Submits the remaining reads of every group whose results are consumed.
     pub(crate) async fn submit_reads(&mut self, cluster: &Cluster) {
         let mut submitted = Vec::new();
+        let mut timed_out = None;
         for (group, lane) in self.lanes.iter_mut().enumerate().filter(|(_, lane)| lane.needs_reads()) {
             let count = lane.reads.len();
-            let reads = std::mem::take(&mut lane.reads);
+            let mut reads = std::mem::take(&mut lane.reads);
             let Some(replica) = cluster.replicas.get(group) else {
                 lane.results = vec![Err(Failure::Read(ReadError::Left)); count].into_iter();
                 continue;
             };
+            let mut stamp = None;
+            if !cluster.is_exempt(&replica, lane.read) {
+                // The time is the node's, so one lane has waited for all.
+                let stamped = match &timed_out {
+                    None => Box::pin(cluster.stamp_queries(&replica, lane.read, &mut reads)).await,
+                    Some(error) => Err(ReadError::clone(error)),
+                };
+                match stamped {
+                    Ok(stamped) => stamp = stamped,
+                    Err(error) => {
+                        lane.results = vec![Err(Failure::Read(error.clone())); count].into_iter();
+                        timed_out = Some(error);
+                        continue;
+                    }
+                }
+            }
             let answers = replica.query_all(lane.consistency(self.epoch), reads, MAX_READ_REPLY_BYTES);
-            submitted.push((lane, count, answers));
+            submitted.push((lane, count, answers, stamp.map(|stamp| Box::new((replica, stamp)))));
         }
-        for (lane, count, answers) in submitted {
+        for (lane, count, answers, stamped) in submitted {
             let results: Vec<_> = match answers.await {
                 Ok(Answers { answers, unanswered }) => {
                     lane.reads = unanswered;
                     lane.note_read(self.epoch);
+                    if let Some((replica, stamp)) = stamped.as_deref() {
+                        stamp.confirm(replica);
+                    }
                     answers.into_iter().map(Ok).collect()
                 }
                 Err(error) => vec![Err(Failure::Read(error)); count],

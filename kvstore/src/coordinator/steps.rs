@@ -22,7 +22,7 @@ use super::{
     request::{Caller, Failure, Request},
 };
 use crate::{
-    cluster::{Cluster, Proposal, Replica, VersionError, WriteError},
+    cluster::{Cluster, Proposal, Replica, Stamp, VersionError, WriteError},
     net::ListenerKind,
     resp::Args,
     settings::Route,
@@ -226,14 +226,31 @@ impl Coordinator {
     ) -> Result<Bytes, Failure> {
         match request {
             Request::Read(read, query) => {
-                let reply = self.replica(group).map_err(Failure::Read)?.query(read, query);
-                reply.await.map_err(Failure::Read)
+                let replica = self.replica(group).map_err(Failure::Read)?;
+                if self.cluster.is_exempt(&replica, read) {
+                    return replica.query(read, query).await.map_err(Failure::Read);
+                }
+                Box::pin(self.query_with_time(&replica, read, query)).await.map_err(Failure::Read)
             }
             Request::Write(proposal) => {
                 let _in_flight = self.reserve(departure, proposal.command().len()).await?;
                 self.write(departure, group, proposal).await
             }
         }
+    }
+
+    async fn query_with_time(
+        &self,
+        replica: &Replica,
+        read: Read,
+        mut query: Bytes,
+    ) -> Result<Bytes, ReadError> {
+        let stamp = self.cluster.stamp_queries(replica, read, std::slice::from_mut(&mut query)).await?;
+        let reply = replica.query(read, query).await?;
+        if let Some(stamp) = stamp {
+            stamp.confirm(replica);
+        }
+        Ok(reply)
     }
 
     /// Submits a change of settings, even during a restore, which may be waiting for a higher `maxmemory`.
@@ -250,16 +267,32 @@ impl Coordinator {
         &self,
         departure: Departure<'_>,
         group: usize,
-        proposal: Proposal,
+        mut proposal: Proposal,
     ) -> Result<Bytes, Failure> {
         let replica = self.cluster.replicas.get(group).ok_or(Failure::MOVED)?;
         self.wait_for_leader(departure, &replica, 1).await?;
         self.update_limit(&replica).await;
-        self.cluster
-            .prepare_dates(&replica, std::slice::from_ref(&proposal))
-            .await
-            .map_err(Failure::Write)?;
-        replica.write(proposal).await.map_err(Failure::Write)
+        let writes = std::slice::from_mut(&mut proposal);
+        let stamp = if self.cluster.try_stamp_writes(&replica, writes) {
+            None
+        } else {
+            self.stamp_writes(departure, &replica, writes).await?
+        };
+        let reply = replica.write(proposal).await.map_err(Failure::Write)?;
+        if let Some(stamp) = stamp {
+            stamp.confirm(&replica);
+        }
+        Ok(reply)
+    }
+
+    pub(super) async fn stamp_writes(
+        &self,
+        departure: Departure<'_>,
+        replica: &Replica,
+        writes: &mut [Proposal],
+    ) -> Result<Option<Stamp>, Failure> {
+        let mut stamped = Box::pin(self.cluster.stamp_writes(replica, writes));
+        departure.race(stamped.as_mut()).await.ok_or(Failure::Departed)?.map_err(Failure::Write)
     }
 
     /// Keeps a client's write out of a group without a leader, whose queue it could not be withdrawn from.
@@ -345,6 +378,18 @@ impl Coordinator {
     ) -> impl Future<Output = Result<T, RequestError>> + use<'_, T, F> {
         let result = self.replica(group).map(|replica| replica.inspect(read, inspect));
         async move { async { result?.await }.await.map_err(|error| self.explain(&Failure::Read(error))) }
+    }
+
+    /// Like [`inspect_at`](Self::inspect_at), for a closure that must not see expired keys.
+    pub(crate) async fn inspect_keys<T: Send + 'static>(
+        &self,
+        read: Read,
+        group: usize,
+        inspect: impl FnOnce(&Machine) -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let stamp = async { self.cluster.stamp_read(&*self.replica(group)?, read).await };
+        let time = stamp.await.map_err(|error| self.explain(&Failure::Read(error)))?.map(|stamp| stamp.time);
+        self.inspect_at(read, group, move |machine| machine.read_at(time, inspect)).await
     }
 
     /// Executes a write in every group, atomically in each but not across them. Returns the first group's

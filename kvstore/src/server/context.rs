@@ -237,7 +237,7 @@ impl<'a> Context<'a> {
         group: usize,
         inspect: F,
     ) -> impl Future<Output = Result<T, RequestError>> + use<'a, T, F> {
-        self.env.coordinator.inspect_at(self.env.coordinator.consistency(self.caller()), group, inspect)
+        self.env.coordinator.inspect_keys(self.env.coordinator.consistency(self.caller()), group, inspect)
     }
 
     fn departure(&self) -> Departure<'a> {

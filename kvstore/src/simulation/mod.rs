@@ -54,6 +54,7 @@ mod clocks;
 mod cluster;
 mod disturbances;
 mod divergence;
+mod expiry;
 mod feature;
 mod incidents;
 mod ledger;

@@ -98,6 +98,11 @@ impl Network {
         self.links.partition(&[&one, &other]);
     }
 
+    pub(super) fn isolate(&self, nodes: &[u64]) {
+        lock(&self.state).cut_off = nodes.iter().copied().collect();
+        nodes.iter().for_each(|node| self.links.isolate(NodeId(*node)));
+    }
+
     pub(super) fn cut_one_way(&self, from: u64, to: u64) {
         self.links.cut_one_way(NodeId(from), NodeId(to));
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use paxos::GroupId;
 
-use super::feature::Feature;
+use super::{expiry::ClockEvent, feature::Feature};
 
 /// How long faults are injected. An incident that has begun is completed.
 pub(super) const FAULTS_FOR: Duration = Duration::from_secs(10);
@@ -65,6 +65,8 @@ pub(super) struct Plan {
     pub(super) incidents: Vec<Incident>,
     /// Whether two of them happen at a time.
     pub(super) overlaps: bool,
+    /// If there are any, they replace the workloads and the other faults.
+    pub(super) clock_events: Vec<ClockEvent>,
 }
 
 impl Plan {
@@ -110,6 +112,7 @@ impl Plan {
             disturbances: some(random, disturbances, 0),
             incidents: some(random, incidents, 1),
             overlaps: random.bool(),
+            clock_events: Vec::new(),
         }
     }
 

@@ -28,7 +28,7 @@ use super::{
     clocks,
     cluster::{Cluster, MAX_MEMORY, Urls},
     disturbances::disturb,
-    divergence,
+    divergence, expiry,
     feature::Feature,
     incidents::cause_incidents,
     ledger::Ledger,
@@ -168,6 +168,9 @@ async fn inject_faults(cluster: &Cluster, archive: &Archive) -> Result<(), Strin
     let world = &cluster.world;
     if world.plan.has(Feature::Sharding) {
         return Box::pin(sharding::grow_and_shrink(cluster, archive)).await;
+    }
+    if !world.plan.clock_events.is_empty() {
+        return Box::pin(expiry::compare_with_redis(cluster, &world.plan.clock_events)).await;
     }
     let checks: Vec<_> = world.plan.workloads.iter().map(|workload| start(cluster, *workload)).collect();
     let end = Instant::now() + FAULTS_FOR;

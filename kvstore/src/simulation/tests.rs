@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use kvstore_testkit::search;
 
 use super::{
+    expiry::ClockEvent,
     feature::{
         ALL,
         Feature::{self, *},
@@ -153,6 +154,42 @@ fn the_archive_gives_the_served_state_after_repairs_and_adoptions() {
         failed.extend((!record.violations.is_empty()).then(|| describe(&plan, &record)));
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
+/// Returns the description of the first run that fails.
+fn compare_ttls(events: &[ClockEvent], seeds: std::ops::Range<u64>, bug: Option<Bug>) -> Option<String> {
+    search::seeds(seeds).find_map(|seed| {
+        let features: &[_] = [&[][..], &[ValuesOnDisk], &[Witness]][seed as usize % 3];
+        let plan = Plan { clock_events: events.into(), evicts: false, ..Plan::with(seed, features) };
+        let record = run(plan.clone(), bug);
+        let is_sound = record.violations.is_empty() && record.reached.contains("a key expires");
+        (!is_sound).then(|| describe(&plan, &record))
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_command_sees_an_expired_key_after_an_outage_or_a_pause() {
+    use ClockEvent::{LostMajority, Outage, Pause, PauseOfAll, Slewing};
+    let events = [Outage, Pause, LostMajority, PauseOfAll, Slewing];
+    compare_ttls(&events, 1..3, None).inspect(|failure| panic!("{failure}"));
+    let found = compare_ttls(&events, 1..3, Some(Bug::ExpiryAwaitsTick));
+    assert!(found.as_ref().is_some_and(|it| it.contains("sees a key that has expired")), "{found:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_ttl_that_is_set_after_a_sleep_lasts_through_the_step() {
+    let events = [ClockEvent::Correction, ClockEvent::Suspension, ClockEvent::CorrectionAndRestart];
+    compare_ttls(&events, 1..2, None).inspect(|failure| panic!("{failure}"));
+    let found = compare_ttls(&events, 1..2, Some(Bug::LagIsNotLogged));
+    assert!(found.as_ref().is_some_and(|it| it.contains(" a key that has ")), "{found:?}");
+}
+
+#[test]
+#[ignore = ".ci/full repetitions"]
+fn a_ttl_lasts_through_the_step_that_an_operator_takes_after_a_long_sleep() {
+    compare_ttls(&[ClockEvent::LongSleep], 0..3, None).inspect(|failure| panic!("{failure}"));
 }
 
 #[test]

@@ -3,8 +3,12 @@
 use std::{fmt, sync::Arc, time::SystemTime};
 
 use super::{
-    config::Config, discovery::Discovery, error::NodeError, running::Node, throttle::Throttled,
-    timekeeper::WallClock,
+    config::Config,
+    discovery::Discovery,
+    error::NodeError,
+    running::Node,
+    throttle::Throttled,
+    timekeeper::{Distortion, WallClock},
 };
 use crate::{snapshot::SnapshotStore, storage::Storage, transport::Transport};
 
@@ -20,6 +24,7 @@ pub struct NodeBuilder<S, T> {
     pub(super) is_strict: bool,
     pub(super) is_witness: bool,
     pub(super) wall_clock: WallClock,
+    pub(super) distortion: Option<Distortion>,
 }
 
 impl Node {
@@ -35,6 +40,7 @@ impl Node {
             is_strict: false,
             is_witness: false,
             wall_clock: Arc::new(SystemTime::now),
+            distortion: None,
         }
     }
 
@@ -124,6 +130,16 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     /// never depends on it. A simulation uses this to give each node a virtual clock.
     pub fn wall_clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.wall_clock = Arc::new(now);
+        self
+    }
+
+    /// For simulations: maps the time since the node's start to the monotonic clock of its heartbeats and of cluster time.
+    #[doc(hidden)]
+    pub fn distort_monotonic_clock(
+        mut self,
+        map: impl Fn(std::time::Duration) -> std::time::Duration + Send + Sync + 'static,
+    ) -> Self {
+        self.distortion = Some(Arc::new(map));
         self
     }
 

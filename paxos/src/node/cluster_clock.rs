@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::{liveness::Liveness, running::Node};
 use crate::{
-    cluster::clock::{Clock, Micros, Reading, TOLERANCE, duration, micros},
+    cluster::clock::{Clock, Gap, Micros, Reading, TOLERANCE, duration, micros},
     support::opaque::Opaque,
     types::NodeId,
 };
@@ -20,19 +20,23 @@ use crate::{
 /// The time on which the nodes agree, whatever their wall clocks do; see `paxos/book/operations/clocks.md`.
 ///
 /// A service gets it from [`service::now`](crate::service::now). With a command format of your own, put
-/// [`now_ms`](Self::now_ms) into each command, and keep the greatest one in the state. Times are in Unix milliseconds.
+/// [`timestamp_ms`](Self::timestamp_ms) into each command, and keep the greatest one in the state. Times are in Unix milliseconds.
 #[derive(Clone)]
 pub struct ClusterClock(Opaque<Arc<Liveness>>);
 
 /// Cluster time and its steps at one instant.
 #[derive(Clone, Copy)]
 pub(crate) struct Moment {
+    /// While the time is interrupted, it stands at the last one that was verified.
     pub(crate) now_ms: u64,
+    /// Whether it may be given to a command.
+    pub(crate) is_timestamp: bool,
+    /// When the last interruption or step began and ended. One that lasts has not ended before `now_ms`.
+    pub(crate) gap_ms: (u64, u64),
     /// Where the last step has ended.
     pub(crate) stepped_to_ms: u64,
-    /// The sum of this node's steps.
-    pub(crate) skipped_ms: u64,
-    pub(crate) has_peer_before_step: bool,
+    /// Whether the last gap has caught up with the date.
+    pub(crate) is_correction: bool,
 }
 
 impl Node {
@@ -43,9 +47,22 @@ impl Node {
 }
 
 impl ClusterClock {
-    /// Cluster time, for durations. `None` until the node has learned it from a peer, or has heard from a majority.
+    /// This node's estimate of cluster time. `None` until the node has learned it from a peer, or has heard from a majority.
     pub fn now_ms(&self) -> Option<u64> {
         self.read(Clock::now).map(millis)
+    }
+
+    /// Cluster time, for a command. It is also `None` without a majority, and for about three heartbeat intervals after a pause,
+    /// a suspension or a step, until the peers have verified it.
+    pub fn timestamp_ms(&self) -> Option<u64> {
+        self.read(Clock::timestamp).map(millis)
+    }
+
+    /// Steps cluster time to the clocks of most nodes if it is behind them, however far. All nodes follow, and **this cannot be
+    /// undone.** Returns the length of the step, or `None` if this node lacks the clocks of a majority.
+    pub fn step_to_date(&self) -> Option<Duration> {
+        self.0.synchronize_time();
+        self.0.time.step_to_date()
     }
 
     /// The most credible calendar time. It is cluster time, unless that has been ahead of the wall clocks for a minute, so it
@@ -59,7 +76,7 @@ impl ClusterClock {
         self.0.time.rule().lead().map(|lead| lead / 1_000)
     }
 
-    /// How long to wait before trusting [`lead_ms`](Self::lead_ms). Zero unless this machine's clock has just jumped back.
+    /// How long to wait before trusting [`lead_ms`](Self::lead_ms). Zero unless this machine's clock has just jumped.
     pub fn settles_in(&self) -> Duration {
         duration(self.0.time.read(Clock::settles_in))
     }
@@ -90,19 +107,26 @@ impl ClusterClock {
     pub(crate) fn moment_after(&self, logged_ms: u64) -> Option<Moment> {
         let read = || {
             self.0.time.read(|rule, reading| {
+                let Gap { began, ended, stepped_to, is_correction } = rule.gap();
+                let timestamp = rule.timestamp(reading);
+                let now = timestamp.or_else(|| rule.last_verified(reading))?;
                 Some(Moment {
-                    now_ms: millis(rule.now(reading)?),
-                    stepped_to_ms: millis(rule.stepped_to()),
-                    skipped_ms: millis(rule.skipped()),
-                    has_peer_before_step: rule.has_peer_before_step(),
+                    now_ms: millis(now),
+                    is_timestamp: timestamp.is_some(),
+                    gap_ms: (millis(began), millis(ended)),
+                    stepped_to_ms: millis(stepped_to),
+                    is_correction,
                 })
             })
         };
-        read().filter(|moment| logged_ms <= moment.now_ms + millis(TOLERANCE)).or_else(|| {
-            self.0.time.note_logged(micros(Duration::from_millis(logged_ms)));
-            self.0.synchronize_time();
-            read()
-        })
+        let first = read();
+        let is_behind_log = first.is_none_or(|it| logged_ms > it.now_ms + millis(TOLERANCE));
+        if !is_behind_log && (first?.is_timestamp || self.0.time.read(Clock::is_fresh)) {
+            return first;
+        }
+        self.0.time.note_logged(micros(Duration::from_millis(logged_ms)));
+        self.0.synchronize_time();
+        read()
     }
 
     pub(crate) fn steps(&self) -> watch::Receiver<()> {
@@ -112,7 +136,10 @@ impl ClusterClock {
     /// The first command need not wait for the next heartbeat.
     fn read(&self, ask: impl Fn(&Clock, Reading) -> Option<Micros>) -> Option<Micros> {
         self.0.time.read(&ask).or_else(|| {
-            self.0.synchronize_time();
+            // Thousands of clients may be waiting.
+            if !self.0.time.read(Clock::is_fresh) {
+                self.0.synchronize_time();
+            }
             self.0.time.read(ask)
         })
     }

@@ -133,9 +133,9 @@ impl Liveness {
         let silence = config.replica.election_timeout;
         Self {
             clock,
+            peers: Mutex::new(Peers::new(incarnation, interval, silence, time.monotonic())),
             time,
             routes,
-            peers: Mutex::new(Peers::new(incarnation, interval, silence, clock.now())),
             contacts: Mutex::new(Contacts::new(&config.replica, incarnation)),
             relays,
             alarms,
@@ -152,7 +152,7 @@ impl Liveness {
     }
 
     pub(super) fn watch(&self, addresses: BTreeMap<NodeId, String>) {
-        lock(&self.peers).watch(addresses.keys().copied(), self.clock.now());
+        lock(&self.peers).watch(addresses.keys().copied(), self.time.monotonic());
         lock(&self.witnesses).retain(|node| addresses.contains_key(node));
         *lock(&self.addresses) = addresses;
     }
@@ -212,6 +212,7 @@ impl Liveness {
         } else {
             lock(&self.witnesses).remove(&from);
         }
+        let now = self.time.monotonic();
         let changes = peers.heard(from, beat, now);
         if frame.takes_announcements() {
             peers.announced(from, beat, announcement, now);
@@ -223,10 +224,9 @@ impl Liveness {
     pub(super) fn heard_time(&self, frame: Frame<'_>) -> Result<(), WireError> {
         let Prefix { from, storage, .. } = frame.prefix();
         let (report, beat) = frame.time()?;
-        let now = self.clock.now();
-        let round_trip = lock(&self.peers).round_trip(beat, now);
-        if let Some(round_trip) = round_trip.filter(|_| self.is_peer((from, storage))) {
-            self.time.receive(from, report, round_trip, clock::micros(now.since_origin()));
+        let report = clock::Received::new(report, beat, &lock(&self.peers), self.time.monotonic());
+        if let Some(report) = report.filter(|_| self.is_peer((from, storage))) {
+            self.time.receive(from, report);
         }
         Ok(())
     }
@@ -343,7 +343,9 @@ impl Liveness {
     /// incoming beats are not being read.
     pub(super) fn extra_beats(&self, identity: Identity) -> Vec<(NodeId, Outgoing)> {
         let peers = lock(&self.peers);
-        self.encode(identity, &peers, peers.beats(self.clock.now()))
+        // Otherwise the stall would look like a jump of the monotonic clock.
+        self.time.synchronize(&peers, &self.routes);
+        self.encode(identity, &peers, peers.beats(self.time.monotonic()))
     }
 
     fn encode(
@@ -388,7 +390,7 @@ impl Liveness {
     }
 
     pub(crate) fn health(&self) -> Vec<PeerHealth> {
-        let now = self.clock.now();
+        let now = self.time.monotonic();
         let (health, mut announcements, mut wall_clocks) = {
             let peers = lock(&self.peers);
             (peers.health(now), peers.announcements(now), peers.wall_clocks(now))
@@ -432,9 +434,10 @@ pub(super) async fn monitor(
         tick.tick().await;
         let frames = {
             let mut peers = lock(&liveness.peers);
-            let (beats, changes) = peers.tick(liveness.clock.now());
-            liveness.notify(changes);
+            // First, so that the answers to these beats can end an interruption.
             liveness.time.synchronize(&peers, &liveness.routes);
+            let (beats, changes) = peers.tick(liveness.time.monotonic());
+            liveness.notify(changes);
             let mut frames = liveness.encode(identity, &peers, beats);
             frames.extend(liveness.update_relays(identity.node, &peers));
             frames

@@ -71,6 +71,7 @@ mod slow;
 mod starting;
 mod storage;
 mod subscription;
+mod suspension;
 mod throttle;
 mod timekeeper;
 mod tombstones;

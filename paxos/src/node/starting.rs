@@ -133,6 +133,7 @@ impl Node {
             is_strict,
             is_witness,
             wall_clock,
+            distortion,
         } = builder;
         config.replica.snapshots = snapshots.is_some();
         config.check().map_err(NodeError::Configuration)?;
@@ -171,7 +172,13 @@ impl Node {
         let liveness = Arc::new(Liveness::new(
             &config,
             clock,
-            Timekeeper::new(identity.node, clock, wall_clock, Arc::clone(&alarms)),
+            Timekeeper::new(
+                identity.node,
+                (clock, distortion),
+                wall_clock,
+                config.replica.heartbeat_interval,
+                Arc::clone(&alarms),
+            ),
             recovered.incarnation,
             routes.clone(),
             relays,

@@ -14,14 +14,13 @@ use std::{
 
 use tokio::{sync::watch, time::Instant};
 
-use super::{clock::Clock as Monotonic, shared::Routes};
+use super::{clock::Clock as Monotonic, shared::Routes, suspension::Suspension};
 use crate::{
     alarm::{AlarmKind, Alarms},
-    cluster::clock::{Alarm, Clock, Micros, Reading, Sample, duration, micros},
+    cluster::clock::{Alarm, Clock, Micros, Reading, Received, Surroundings, duration, micros},
     peers::Peers,
     support::unwind::lock,
-    types::NodeId,
-    wire::time::Report,
+    types::{NodeId, Time},
 };
 
 /// A node may have thousands of groups, so their voters are not collected for every sample.
@@ -30,11 +29,15 @@ const VOTERS_LIFETIME: Duration = Duration::from_secs(1);
 const ALARM_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
+/// Maps the time since the node's start to that of a simulated monotonic clock.
+pub(super) type Distortion = Arc<dyn Fn(Duration) -> Duration + Send + Sync>;
 
 pub(super) struct Timekeeper {
     node: NodeId,
     monotonic: Monotonic,
+    distortion: Option<Distortion>,
     wall_clock: WallClock,
+    suspension: Mutex<Suspension>,
     /// The system's clocks are read under this lock, so that readings reach the rule in order.
     rule: RwLock<Clock>,
     voters: Mutex<(Instant, BTreeSet<Vec<NodeId>>)>,
@@ -50,21 +53,30 @@ pub(super) struct Timekeeper {
 impl Timekeeper {
     pub(super) fn new(
         node: NodeId,
-        monotonic: Monotonic,
+        (monotonic, distortion): (Monotonic, Option<Distortion>),
         wall_clock: WallClock,
+        heartbeat_interval: Duration,
         alarms: Arc<Alarms>,
     ) -> Self {
         Self {
             node,
             monotonic,
+            distortion,
             wall_clock,
-            rule: RwLock::default(),
+            suspension: Mutex::new(Suspension::new()),
+            rule: RwLock::new(Clock::new(heartbeat_interval)),
             voters: Mutex::new((Instant::now(), BTreeSet::new())),
             expected: OnceLock::new(),
             alarms,
             raised: Mutex::new((Instant::now(), Vec::new())),
             steps: watch::Sender::default(),
         }
+    }
+
+    /// The clock of the heartbeats.
+    pub(super) fn monotonic(&self) -> Time {
+        let elapsed = self.monotonic.origin.elapsed();
+        Time::at(self.distortion.as_ref().map_or(elapsed, |distort| distort(elapsed)))
     }
 
     /// The time since the Unix epoch. A clock before that is wrong anyway, and reads as zero.
@@ -80,8 +92,8 @@ impl Timekeeper {
         ask(&self.rule(), self.reading())
     }
 
-    pub(super) fn receive(&self, from: NodeId, report: Report, round_trip: Duration, at: Micros) {
-        self.rule_mut().receive(from, report, round_trip, at);
+    pub(super) fn receive(&self, from: NodeId, report: Received) {
+        self.rule_mut().receive(from, report);
     }
 
     pub(super) fn note_logged(&self, time: Micros) {
@@ -97,20 +109,35 @@ impl Timekeeper {
             *voters = routes.all().iter().map(|group| group.membership.borrow().voters().collect()).collect();
             *collected_at = Instant::now();
         }
+        self.update(|rule| {
+            let reading = self.reading();
+            let suspended = if reading.was_interrupted() { 0 } else { micros(lock(&self.suspension).take()) };
+            rule.synchronize(reading, &Surroundings { own: self.node, peers, groups: voters, suspended });
+        });
+    }
+
+    pub(super) fn step_to_date(&self) -> Option<Duration> {
+        self.update(Clock::step_to_date).map(duration)
+    }
+
+    /// Reports the steps and the alarms that `change` causes.
+    fn update<T>(&self, change: impl FnOnce(&mut Clock) -> T) -> T {
         let mut rule = self.rule_mut();
-        let last_step = rule.stepped_to();
-        let skipped = rule.skipped();
-        rule.synchronize(&Sample::new(self.node, self.reading(), peers, voters));
-        if rule.stepped_to() > last_step {
-            self.steps.send_replace(());
-        }
-        let by = duration(rule.skipped() - skipped);
+        let last = rule.gap();
+        let result = change(&mut rule);
+        let gap = rule.gap();
         let alarms = rule.alarms();
         drop(rule);
-        if by >= Duration::from_millis(100) {
-            tracing::warn!(node = %self.node, ?by, "cluster time has stepped forward, to the nodes' clocks or to a time in the log");
+        if gap.stepped_to > last.stepped_to {
+            self.steps.send_replace(());
+            let by = duration(gap.ended - gap.began.max(last.ended));
+            if by >= Duration::from_millis(100) {
+                let cause = "the nodes' clocks, a time in the log, or the end of an outage";
+                tracing::warn!(node = %self.node, ?by, "cluster time has stepped forward, to {cause}");
+            }
         }
         self.raise(alarms);
+        result
     }
 
     fn raise(&self, alarms: Vec<Alarm>) {
@@ -138,7 +165,7 @@ impl Timekeeper {
     }
 
     fn reading(&self) -> Reading {
-        let monotonic = || micros(self.monotonic.origin.elapsed());
+        let monotonic = || micros(self.monotonic().since_origin());
         // The second one is rounded up.
         Reading { before: monotonic(), wall: micros(self.wall_clock()), after: monotonic() + 1 }
     }

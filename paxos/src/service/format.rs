@@ -6,6 +6,7 @@
 //!         | 3, raise, [uptime]
 //!         | the opening or closing of a session
 //! raise   = 0x83 0xF1 0x1A version u32 0x1B time u64
+//!         | 0x83 0xEE 0x1A version u32 0x1B time u64     a correction: it also postpones the expiry of idempotency keys
 //! uptime  = is_exact u8, 0x1B uptime u64                 ignored before 0.2.5
 //! stamp   = 0x84 0xF2 0x1B time u64 0x1B seed u64
 //! payload = a command of the service, in CBOR
@@ -29,6 +30,7 @@
 //! | `\x82\xf1\x5b` | the seed of a migration | `backends/src/sql/migration.rs` |
 //! | `\x82\xf3` | a command that is executed if it is due | `paxos/src/typed/service.rs` |
 //! | `\x83\xf1\x1a` | a raise | `paxos/src/service/format.rs` |
+//! | `\x83\xee\x1a` | a correction | `paxos/src/service/format.rs` |
 //! | `\x84\xf2` | a stamp | `paxos/src/service/format.rs` |
 //! | `\x85\xef\x1b` | an idempotency key | `paxos/src/service/idempotency/key.rs` |
 //! | `\xffbehavior` | the command that fixes the behavior of an empty database | `backends/src/sql/behavior.rs` |
@@ -54,6 +56,7 @@ use crate::{
 const STAMP: &[u8] = b"\x84\xf2";
 pub(super) const STAMP_BYTES: usize = 20;
 const RAISE: &[u8] = b"\x83\xf1\x1a";
+const CORRECTION: &[u8] = b"\x83\xee\x1a";
 /// Precedes a `u64` in CBOR.
 const WORD: u8 = 0x1b;
 const FEED: &[u8] = b"\xffF";
@@ -70,6 +73,8 @@ pub(crate) enum Entry<'a> {
         version: u32,
         time_ms: u64,
         uptime: Uptime,
+        /// Whether the time has stepped to the date, so that less may have passed.
+        is_correction: bool,
     },
     /// Opens or closes a session, unless it is malformed.
     Other,
@@ -122,10 +127,12 @@ impl<'a> Entry<'a> {
         }
         let Some(body) = entry.strip_prefix(&[BARE]) else { return Self::Other };
         let raise = || {
-            let (version, rest) = body.strip_prefix(RAISE)?.split_first_chunk()?;
+            let is_correction = body.starts_with(CORRECTION);
+            let (version, rest) =
+                body.strip_prefix(if is_correction { CORRECTION } else { RAISE })?.split_first_chunk()?;
             let (time_ms, rest) = word(rest)?;
             let uptime = Uptime::parse(rest).unwrap_or(Uptime::UNKNOWN);
-            Some(Self::Raise { version: u32::from_be_bytes(*version), time_ms, uptime })
+            Some(Self::Raise { version: u32::from_be_bytes(*version), time_ms, uptime, is_correction })
         };
         raise().unwrap_or_else(|| Self::Bare(Body::parse(body)))
     }
@@ -232,6 +239,10 @@ pub(super) fn raise_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
     let (Uptime::AtLeast(uptime_ms) | Uptime::Exactly(uptime_ms)) = uptime;
     let is_exact = matches!(uptime, Uptime::Exactly(_));
     [&*raise(version, time_ms), &[is_exact.into(), WORD], &uptime_ms.to_be_bytes()].concat().into()
+}
+
+pub(super) fn correction_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
+    [&[BARE], CORRECTION, &raise_after(uptime, version, time_ms)[1 + RAISE.len()..]].concat().into()
 }
 
 /// The service's own command within a log command, if it has one.

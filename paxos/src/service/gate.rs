@@ -112,7 +112,13 @@ impl Gate {
 
     /// The time for a command.
     pub(super) fn time_ms(&self) -> Option<u64> {
-        self.published.time_ms(&self.published.state())
+        let state = self.published.state();
+        let moment = self.published.moment(&state).filter(|moment| moment.is_timestamp)?;
+        // The next leader's record of the step must precede the command, which would remove the idempotency keys.
+        let awaits_leader = moment.is_correction
+            && moment.stepped_to_ms > state.time_ms
+            && !state.is_served_by(*self.leader.borrow());
+        (state.version == 0 || !awaits_leader).then_some(moment.now_ms)
     }
 
     /// Cluster time, or this machine's while that is unknown.

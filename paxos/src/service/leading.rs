@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     effects::Effects,
-    format::{Query, Timer, Uptime, raise_after, stamp},
+    format::{Query, Timer, Uptime, stamp},
     gate::Gate,
     outages,
     streak::{ALARM_DELAY, Run, Streak},
@@ -246,11 +246,10 @@ impl Term {
 
     /// Repeats the raise, which has no other effect in any release.
     async fn record_availability(&mut self, uptime: Uptime) -> Result<(), Obstacle> {
-        let now_ms = outages::end_of_outage(&self.gate).await.ok_or_else(Obstacle::unknown_time)?;
-        let version = *self.gate.active_version.borrow();
+        let (now_ms, record) = outages::record(&self.gate, uptime).ok_or_else(Obstacle::unknown_time)?;
         self.clock_ms = Some(now_ms);
         self.outage = None;
-        self.commit(raise_after(uptime, version, now_ms)).await.inspect_err(|_| self.outage = Some(uptime))
+        self.commit(record).await.inspect_err(|_| self.outage = Some(uptime))
     }
 
     async fn commit(&mut self, command: Bytes) -> Result<(), Obstacle> {

@@ -97,8 +97,7 @@ impl Endpoint for Local {
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
         let began = self.leaders.now();
-        self.group
-            .query_with_cause(read, query)
+        Published::query(&*self.published, &self.group, read, query)
             .await
             .map_err(|error| self.leaders.explain(began, error.into()))
     }

@@ -222,8 +222,12 @@ impl<S: Service> StateMachine for Machine<S> {
         let mut contexts = Vec::with_capacity(chosen.commands.len());
         for command in chosen.commands {
             let entry = Entry::parse(&command.payload);
+            let before_ms = state.time_ms;
             let context =
                 state.advance(command, &entry, S::VERSION).or_else(|error| command.track(|| Err(error)))?;
+            if let Entry::Raise { is_correction: true, .. } = entry {
+                self.keys.postpone(state.time_ms - before_ms);
+            }
             let index = self.sessions.queued().len();
             if entry.is_timer()
                 && let Some(expected) = self.published.timer_runs.begin(command.slot, state.time_ms)

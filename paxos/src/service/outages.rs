@@ -5,21 +5,20 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::{
-    format::{Uptime, raise_after},
+    format::{Uptime, correction_after, raise_after},
     gate::{Gate, POLL_INTERVAL},
     published::STEP_TIMEOUT_MS,
+    versions,
 };
 use crate::{
-    node::Moment,
     planted::{self, Bug},
+    support::unwind::lock,
     types::Ballot,
 };
-
-/// How long after a step a record waits for the peers. It must commit before the commands stop waiting for it.
-const MAX_PEER_WAIT_MS: u64 = STEP_TIMEOUT_MS - 1_000;
 
 /// Publishes the uptime at which each leader was last heard, in case this node succeeds it.
 pub(super) async fn note_lost_leaders(gate: &Gate) {
@@ -46,41 +45,42 @@ fn uptime_when_last_heard(gate: &Gate, leader: Ballot) -> Option<u64> {
     }
     let moment = gate.moment().filter(|moment| moment.stepped_to_ms <= state.time_ms)?;
     let silence = gate.liveness.health().into_iter().find(|peer| peer.node == leader.node)?.heard_before?;
-    Some(state.uptime_at(moment.now_ms.saturating_sub(silence.as_millis() as u64)))
+    let heard_ms = moment.now_ms.saturating_sub(silence.as_millis() as u64);
+    // What arrives after a pause of this node may have been queued since its beginning.
+    let (began_ms, ended_ms) = moment.gap_ms;
+    let was_paused = began_ms < ended_ms
+        && moment.now_ms < ended_ms + STEP_TIMEOUT_MS
+        && !planted::is(Bug::PauseIsNoOutage);
+    Some(state.uptime_at(if was_paused { heard_ms.min(began_ms) } else { heard_ms }))
 }
 
 /// Records each step of cluster time as an outage. Meanwhile, [`Gate::time_ms`] holds back the commands.
 pub(super) async fn record_steps(gate: &Gate) {
     let mut steps = gate.clock.steps();
-    let mut skipped_ms = gate.moment().map_or(0, |moment| moment.skipped_ms);
     while steps.changed().await.is_ok() {
-        let Some(moment) = gate.moment() else { continue };
-        let state = gate.published.state();
-        let began_ms = moment.now_ms.saturating_sub(moment.skipped_ms - skipped_ms);
-        skipped_ms = moment.skipped_ms;
-        if state.version > 0 && gate.group.is_leader() && !planted::is(Bug::StepIsNoOutage) {
-            let uptime = Uptime::AtLeast(gate.uptime_ms(began_ms));
-            if let Some(end_ms) = end_of_outage(gate).await.filter(|_| gate.group.is_leader()) {
+        let Some((began_ms, _)) = gate.moment().map(|moment| moment.gap_ms) else { continue };
+        let uptime = Uptime::AtLeast(gate.uptime_ms(began_ms));
+        while gate.is_active(1) && gate.group.is_leader() && !planted::is(Bug::StepIsNoOutage) {
+            if let Some((_, record)) = record(gate, uptime) {
                 // If this fails, the next leader's record includes the step.
-                let _ = gate.group.propose_urgently(raise_after(uptime, state.version, end_ms)).await;
+                let _ = gate.group.propose_urgently(record).await;
+                break;
             }
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// The time for the record of an outage, or `None` if cluster time is unknown.
-///
-/// Waits until the running peers have stepped. Otherwise they would stamp commands with the old time, and those would get the
-/// time of the record, which precedes their arrival, so their leases would end early.
-pub(super) async fn end_of_outage(gate: &Gate) -> Option<u64> {
-    loop {
-        let Moment { now_ms, stepped_to_ms, has_peer_before_step, .. } = gate.moment()?;
-        if !has_peer_before_step
-            || stepped_to_ms + MAX_PEER_WAIT_MS <= now_ms
-            || planted::is(Bug::StepIsRecordedAtOnce)
-        {
-            return Some(now_ms);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+/// The end of an outage that began at `uptime`, and its log entry. `None` while this node has no timestamp.
+pub(super) fn record(gate: &Gate, uptime: Uptime) -> Option<(u64, Bytes)> {
+    let moment = gate.moment().filter(|moment| moment.is_timestamp)?;
+    let state = gate.published.state();
+    // Release 0.2.5 halts at a correction, so it is logged only where it matters.
+    let retains_keys = moment.is_correction
+        && moment.stepped_to_ms > state.time_ms
+        && lock(&lock(&gate.published.key_usage)).bytes_at(state.time_ms) > 0
+        && gate.liveness.last_metadata().values().all(|metadata| versions::may_know_corrections(metadata))
+        && !planted::is(Bug::StepExpiresKeys);
+    let entry = if retains_keys { correction_after } else { raise_after };
+    Some((moment.now_ms, entry(uptime, state.version, moment.now_ms)))
 }

@@ -1,17 +1,27 @@
 //! What a [`Machine`](super::Machine), its queries and the tasks of its replica publish for each other.
 
-use std::sync::{
-    Arc, Mutex, OnceLock,
-    atomic::{AtomicBool, AtomicU64},
+use std::{
+    ops::Deref,
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
-use tokio::sync::Notify;
+use bytes::Bytes;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 
 use super::{
-    idempotency::Usage, state::State, timer_runs::TimerRuns, versions::Versions, watchers::Watchers,
+    gate::POLL_INTERVAL, idempotency::Usage, state::State, timer_runs::TimerRuns, versions::Versions,
+    watchers::Watchers,
 };
 use crate::{
-    node::{ClusterClock, Moment},
+    error::ReadError,
+    node::{ClusterClock, Group, Moment, Read},
     support::unwind::lock,
     typed::context::{QueryClock, Stamp},
 };
@@ -35,6 +45,8 @@ pub(super) struct Published {
     pub(super) refused_keys: AtomicU64,
     /// The group is known to have reached this uptime; see `outages`.
     pub(super) known_uptime_ms: AtomicU64,
+    /// How often a query has got an old time, because the current one was unknown.
+    untimed_queries: AtomicU64,
     /// The members' versions, when they had last been unchanged for a while.
     pub(super) settled_versions: Mutex<Option<Versions>>,
 }
@@ -49,10 +61,40 @@ impl Published {
     }
 
     /// `None` until the node knows cluster time, and between a step and its record.
-    pub(super) fn time_ms(&self, state: &State) -> Option<u64> {
-        let Moment { now_ms, stepped_to_ms, .. } = self.clock.get()?.moment_after(state.time_ms)?;
-        (state.version == 0 || stepped_to_ms <= state.time_ms || stepped_to_ms + STEP_TIMEOUT_MS <= now_ms)
-            .then_some(now_ms)
+    pub(super) fn moment(&self, state: &State) -> Option<Moment> {
+        self.clock.get()?.moment_after(state.time_ms).filter(|Moment { now_ms, stepped_to_ms, .. }| {
+            state.version == 0
+                || *stepped_to_ms <= state.time_ms
+                || stepped_to_ms + STEP_TIMEOUT_MS <= *now_ms
+        })
+    }
+
+    /// Submits a query at the call. If it should be current, and may have had an old time, it is repeated with the right one.
+    pub(super) fn query<T: Deref<Target = Self>, G: Deref<Target = Group>>(
+        this: T,
+        group: G,
+        read: Read,
+        query: Bytes,
+    ) -> impl Future<Output = Result<Bytes, ReadError>> {
+        let mut untimed = this.untimed_queries.load(Relaxed);
+        let first = group.query_with_cause(read, query.clone());
+        async move {
+            let mut answer = first.await?;
+            let mut deadline = None;
+            while matches!(read, Read::Linearizable | Read::Lease)
+                && this.untimed_queries.load(Relaxed) != untimed
+            {
+                let deadline = *deadline
+                    .get_or_insert_with(|| Instant::now() + 2 * Duration::from_millis(STEP_TIMEOUT_MS));
+                if Instant::now() >= deadline {
+                    return Err(ReadError::Expired);
+                }
+                sleep(POLL_INTERVAL).await;
+                untimed = this.untimed_queries.load(Relaxed);
+                answer = group.query_with_cause(read, query.clone()).await?;
+            }
+            Ok(answer)
+        }
     }
 
     pub(super) fn set_state(&self, state: State) {
@@ -64,6 +106,10 @@ impl Published {
 impl QueryClock for Published {
     fn read(&self) -> Stamp {
         let state = self.state();
-        state.stamp(self.time_ms(&state).unwrap_or_default())
+        let moment = self.moment(&state);
+        if moment.is_none_or(|moment| !moment.is_timestamp) {
+            self.untimed_queries.fetch_add(1, Relaxed);
+        }
+        state.stamp(moment.map_or(0, |moment| moment.now_ms))
     }
 }

@@ -1,6 +1,7 @@
 //! A service on one node.
 
 use std::{
+    boxed::Box,
     fmt, format,
     future::ready,
     string::String,
@@ -24,6 +25,7 @@ use super::{
     key_monitor, leading,
     local::{self, Local},
     machine::Machine,
+    published::Published,
     versions,
 };
 use crate::{
@@ -163,6 +165,16 @@ impl<S: Service> Replica<S> {
     #[doc(hidden)]
     pub fn link(&self) -> Arc<dyn Link> {
         Arc::new(Intake::new(Gate::clone(&self.gate)))
+    }
+
+    /// For a client in another process. The query is submitted at the call.
+    #[doc(hidden)]
+    pub fn query_encoded(
+        &self,
+        read: Read,
+        query: Bytes,
+    ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<S> {
+        Published::query(self.gate.published.clone(), Box::new(self.group.clone()), read, query)
     }
 
     /// The time in Unix milliseconds and the encoded command of this replica's timer.

@@ -79,7 +79,7 @@ impl State {
         let mut outage = (command.ballot != self.continuity.serving).then_some(Uptime::UNKNOWN);
         let before = *self;
         let (time_ms, seed) = match (entry, entry.body().and_then(|body| body.stamp)) {
-            (&Entry::Raise { version, time_ms, uptime }, _) => {
+            (&Entry::Raise { version, time_ms, uptime, .. }, _) => {
                 self.version = self.version.max(supported(version, own)?);
                 self.continuity.serving = command.ballot;
                 outage = Some(uptime);

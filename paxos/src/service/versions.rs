@@ -12,9 +12,16 @@ use crate::{
 const MAGIC: &[u8] = b"PSVC";
 /// Follows the version since release 0.2.5.
 const HAS_KEYS: &[u8] = &[1];
+/// Follows that since release 0.2.6.
+const HAS_CORRECTIONS: &[u8] = &[1];
 
 pub(super) fn announcement(version: u32) -> Bytes {
-    [MAGIC, &version.to_le_bytes(), HAS_KEYS].concat().into()
+    [MAGIC, &version.to_le_bytes(), HAS_KEYS, HAS_CORRECTIONS].concat().into()
+}
+
+/// False if the node that has announced `metadata` would halt at a correction of the time.
+pub(super) fn may_know_corrections(metadata: &[u8]) -> bool {
+    metadata.strip_prefix(MAGIC).is_none_or(|rest| rest.len() > size_of::<u32>() + HAS_KEYS.len())
 }
 
 /// Which nodes are known to support idempotency keys. Release 0.2.4 halts at one.

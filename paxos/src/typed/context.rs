@@ -132,7 +132,7 @@ impl Context {
 /// the next.
 ///
 /// It is the [cluster time](crate::node::ClusterClock) at which a node has accepted the command or answers the query. A node
-/// that does not know cluster time yet gives a query the time of the last command.
+/// that does not know cluster time gives a stale query the last time that it knew, and repeats any other query later.
 ///
 /// # Panics
 ///
@@ -145,7 +145,7 @@ pub fn now() -> SystemTime {
 /// The time since which the group has been available without interruption. Nobody may have been able to renew a lease
 /// before it, so count a lease from this time if it is later than the last renewal.
 ///
-/// Every change of the leader counts as an interruption, as do an upgrade, a restore and a step of cluster time. So does a
+/// Every change of the leader counts as an interruption, as do an upgrade, a restore, a pause of most nodes and a step of cluster time. So does a
 /// stall of the leader for two seconds while the service has a [timer](crate::typed::TypedStateMachine::timer).
 ///
 /// # Panics

@@ -194,7 +194,7 @@ impl<'a> Frame<'a> {
 
     #[cfg(feature = "runtime")]
     pub(crate) fn is_time(&self) -> bool {
-        self.bytes.get(PREFIX_BYTES) == Some(&super::time::KIND)
+        matches!(self.bytes.get(PREFIX_BYTES), Some(&(super::time::KIND | super::time::ESTIMATE_KIND)))
     }
 
     /// Decodes a frame for which [`is_time`](Self::is_time) holds.

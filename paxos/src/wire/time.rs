@@ -1,6 +1,6 @@
 //! A node's cluster time, which accompanies each of its beats.
 //!
-//! The prefix carries `NO_GROUP`, so releases before 0.2.5 drop the frame as addressed to an unknown group.
+//! The prefix carries `NO_GROUP`, so a release that does not know the frame's kind drops it as addressed to an unknown group.
 
 use super::{
     Lane, Outgoing, Prefix, WireError,
@@ -11,11 +11,14 @@ use super::{
 use crate::{peers::Beat, types::Identity};
 
 pub(super) const KIND: u8 = 251;
+/// For a time that is not verified, which release 0.2.5 must not follow.
+pub(super) const ESTIMATE_KIND: u8 = 249;
 
 /// The fields are those of `clock::Clock`. Times are in Unix microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Report {
     pub(crate) time: Option<u64>,
+    pub(crate) is_verified: bool,
     pub(crate) stepped_to: u64,
     pub(crate) is_confirmed: bool,
 }
@@ -26,17 +29,19 @@ impl Field for Report {
     }
 
     fn put(&self, to: &mut FrameWriter) {
-        KIND.put(to);
+        if self.time.is_some() && !self.is_verified { ESTIMATE_KIND } else { KIND }.put(to);
         self.time.put(to);
         self.stepped_to.put(to);
         self.is_confirmed.put(to);
     }
 
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
-        let _kind = u8::take(from)?;
+        let kind = u8::take(from)?;
         from.message = "Time";
+        let time: Option<u64> = Field::take(from)?;
         Some(Self {
-            time: Field::take(from)?,
+            time,
+            is_verified: time.is_some() && kind == KIND,
             stepped_to: Field::take(from)?,
             is_confirmed: Field::take(from)?,
         })

@@ -125,12 +125,17 @@ impl Cluster {
         let disk = Disk(eventually("the log is released", open).await, hardware.speed.subscribe());
         let mut config = self.config.clone();
         config.seed = Some(fastrand::u64(..));
-        let clock_error = hardware.clock_error.subscribe();
+        let [for_wall, for_monotonic] = [hardware.clone(), hardware.clone()];
+        let origin = hardware.clocks.monotonic(oracle::elapsed());
         let builder = Node::builder(disk, self.network.transport(NodeId(id)))
             .config(config)
             .wall_clock(move || {
+                let millis = (START + for_wall.clocks.wall(oracle::elapsed())).as_millis() as u64;
                 UNIX_EPOCH
-                    + Duration::from_millis(true_time_ms().saturating_add_signed(*clock_error.borrow()))
+                    + Duration::from_millis(millis.saturating_add_signed(*for_wall.clock_error.borrow()))
+            })
+            .distort_monotonic_clock(move |_| {
+                for_monotonic.clocks.monotonic(oracle::elapsed()).saturating_sub(origin)
             })
             .snapshots(hardware.snapshots.clone());
         let is_witness = self.witness == Some(id);

@@ -19,6 +19,7 @@ use crate::{
     divergence::Divergence,
     faults::{Observers, elect, faults, restart},
     hardware::Speed,
+    interruptions::Interruption,
     journal::{Command, Query, TTL},
     oracle,
 };
@@ -43,6 +44,7 @@ pub(crate) enum Episode {
         seconds: u32,
     },
     Step(DuringStep),
+    Interrupted(Interruption),
     Handovers,
     WrongState(Divergence),
 }
@@ -67,6 +69,7 @@ impl Episode {
             12 => Self::Handovers,
             13..=15 => Self::WrongState(Divergence::Outvoted),
             16..=19 => Self::WrongState(random.choice(Divergence::ALL).unwrap()),
+            20..=22 => Self::Interrupted(Interruption::draw(random)),
             _ => Self::Faults,
         }
     }
@@ -89,6 +92,7 @@ impl Episode {
             }
             Self::WrongState(kind) => kind.run(cluster, shard).await,
             Self::Step(event) => step(cluster, shard, event).await,
+            Self::Interrupted(kind) => kind.run(cluster, shard).await,
             Self::Handovers => handovers(cluster, shard).await,
         }
     }
@@ -306,10 +310,10 @@ async fn rolling_restart(cluster: &Arc<Cluster>, shard: GroupId) {
 }
 
 /// The uptime of a command that any node has accepted between two instants.
-struct Mark {
-    sent: Instant,
-    uptime: Duration,
-    answered: Instant,
+pub(crate) struct Mark {
+    pub(crate) sent: Instant,
+    pub(crate) uptime: Duration,
+    pub(crate) answered: Instant,
 }
 
 impl Mark {
@@ -317,7 +321,7 @@ impl Mark {
         Self::take_at(cluster, shard, None).await
     }
 
-    async fn take_at(cluster: &Cluster, shard: GroupId, node: Option<u64>) -> Self {
+    pub(crate) async fn take_at(cluster: &Cluster, shard: GroupId, node: Option<u64>) -> Self {
         let take = async || {
             let mut locals = cluster.locals(shard);
             locals.retain(|local, _| node.is_none_or(|node| node == *local));

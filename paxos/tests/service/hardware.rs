@@ -39,7 +39,8 @@ pub(crate) struct Hardware {
     pub(crate) log: Mutex<MemoryDisk>,
     pub(crate) snapshots: MemorySnapshots,
     pub(crate) databases: Mutex<BTreeMap<GroupId, Arc<Mutex<Database>>>>,
-    /// How many milliseconds the wall clock is ahead.
+    pub(crate) clocks: paxos_testkit::MachineClocks,
+    /// How many milliseconds the wall clock is ahead of that.
     pub(crate) clock_error: watch::Sender<i64>,
     pub(crate) speed: watch::Sender<Speed>,
     /// Whether the clients' requests, and the responses, are held back. They arrive afterwards, however late.

@@ -67,6 +67,7 @@ pub(crate) enum Query {
     Sealed,
     /// The time minus the downtime, on which the manual's leases run.
     Uptime,
+    Time,
     /// Rotates the ring of one replica, and returns its first element.
     Rotate(usize),
     /// Makes the state of one replica invalid.
@@ -151,6 +152,7 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
             Query::Corrupt => std::mem::replace(&mut self.ring.borrow_mut()[0], CORRUPT),
             Query::Sealed => self.sealed,
             Query::Uptime => self.uptime_ms,
+            Query::Time => service::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64,
         }
     }
 

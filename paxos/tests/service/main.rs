@@ -8,7 +8,7 @@
 //! | `clients` | calls, watches and feeds, which are dropped and interrupted at random |
 //! | `oracle` | what the replicas have executed, and what the calls have returned |
 //! | `right_state` | which replicas have the right state |
-//! | `faults`, `divergence`, `disputes`, `episodes` | the faults, each with the promise that must hold under it |
+//! | `faults`, `divergence`, `disputes`, `interruptions`, `episodes` | the faults, each with the promise that must hold under it |
 //!
 //! A seed chooses the kind of state, sharding and the settings. It gives the same run each time under `.ci/test`, which can
 //! seed tokio. `PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_episodes` searches further seeds, and a failure
@@ -21,6 +21,7 @@ mod divergence;
 mod episodes;
 mod faults;
 mod hardware;
+mod interruptions;
 mod journal;
 mod on_disk;
 mod oracle;
@@ -35,6 +36,7 @@ use self::{
     cluster::{Cluster, Shape},
     divergence::Divergence,
     episodes::{DuringStep, Episode},
+    interruptions::Interruption,
 };
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -189,6 +191,40 @@ fn a_new_leader_also_waits_for_its_peers_to_step() {
 fn a_step_waits_for_no_dead_peer_and_not_long_for_a_silent_one() {
     for event in [DuringStep::DeadFollower, DuringStep::LastingSilence] {
         search_with(&[Episode::Step(event)]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_resumed_machine_stamps_no_call_with_its_old_time() {
+    search_with(&[1, 4].map(|nodes| Episode::Interrupted(Interruption::Suspension(nodes))));
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_machine_does_not_move_the_time() {
+    search_with(&[Interruption::Jump, Interruption::Slewing].map(Episode::Interrupted));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pause_of_most_processes_is_an_outage() {
+    search_with(
+        &[Interruption::PauseOfAll, Interruption::Pause(2), Interruption::Pause(4)].map(Episode::Interrupted),
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn leases_and_idempotency_keys_last_through_a_late_correction() {
+    search_with(&[Episode::Interrupted(Interruption::LateCorrection)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_long_sleep_needs_one_command() {
+    for seed in search::seeds(0..1) {
+        run(seed, vec![Episode::Interrupted(Interruption::LongSleep)]);
     }
 }
 

@@ -35,6 +35,11 @@ pub(crate) fn note(event: Arguments<'_>) {
     println!("{:9.3} {event}", BEGAN.with(Instant::elapsed).as_secs_f64());
 }
 
+/// The true time since the beginning of the run.
+pub(crate) fn elapsed() -> Duration {
+    BEGAN.with(Instant::elapsed)
+}
+
 pub(crate) struct VirtualTime;
 
 impl FormatTime for VirtualTime {

@@ -71,6 +71,9 @@ struct Inner {
 /// Checks one client's commands, and proposes them before it returns.
 type Propose = Box<dyn Fn(Vec<Bytes>, Duration) -> Outcomes + Send + Sync>;
 
+/// Submits a query before it returns.
+type Query = dyn Fn(Read, Bytes) -> BoxFuture<'static, Result<Bytes, paxos::ReadError>> + Send + Sync;
+
 /// The responses to a request, which is in flight until they are written.
 type Responses = (Vec<Response>, OwnedSemaphorePermit);
 
@@ -80,6 +83,8 @@ struct Service {
     proposer: Arc<dyn Fn() -> Propose + Send + Sync>,
     /// Serves watches.
     endpoint: Option<Arc<dyn Endpoint>>,
+    /// Replaces the group's own queries.
+    query: Option<Arc<Query>>,
 }
 
 impl fmt::Debug for Service {
@@ -93,12 +98,14 @@ impl Server {
     pub fn serve_replica<S: typed::Service>(&self, replica: &Replica<S>) {
         let endpoint = Some(replica.handle().endpoint());
         let group = replica.group().clone();
+        let queried = replica.clone();
+        let query: Arc<Query> = Arc::new(move |read, query| queried.query_encoded(read, query).boxed());
         let replica = replica.clone();
         let proposer = move || -> Propose {
             let link = replica.link();
             Box::new(move |commands, timeout| link.propose(commands, timeout))
         };
-        self.add(Service { group, proposer: Arc::new(proposer), endpoint });
+        self.add(Service { group, proposer: Arc::new(proposer), endpoint, query: Some(query) });
     }
 
     /// Offers a group that runs a typed machine with sessions, whose command type is `C`.
@@ -319,7 +326,7 @@ impl Service {
             };
             join_all(commands.into_iter().map(one)).boxed()
         };
-        Self { group, proposer: Arc::new(move || Box::new(propose.clone())), endpoint: None }
+        Self { group, proposer: Arc::new(move || Box::new(propose.clone())), endpoint: None, query: None }
     }
 
     async fn read_requests(
@@ -432,12 +439,15 @@ impl Service {
             Operation::LeaseRead => Read::Lease,
             Operation::StaleRead { at_least } => Read::Stale { at_least },
         };
-        Either::Right(self.group.query_with_cause(read, payloads.pop().unwrap_or_default()).map(
-            move |answer| match answer {
-                Ok(answer) if answer.len() > max => vec![Err(Failure::TooLarge { bytes: answer.len(), max })],
-                answer => vec![answer.map_err(Failure::from)],
-            },
-        ))
+        let payload = payloads.pop().unwrap_or_default();
+        let answer = match &self.query {
+            Some(query) => Either::Left(query(read, payload)),
+            None => Either::Right(self.group.query_with_cause(read, payload)),
+        };
+        Either::Right(answer.map(move |answer| match answer {
+            Ok(answer) if answer.len() > max => vec![Err(Failure::TooLarge { bytes: answer.len(), max })],
+            answer => vec![answer.map_err(Failure::from)],
+        }))
     }
 
     fn is_member(&self) -> bool {

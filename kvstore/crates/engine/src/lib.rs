@@ -107,6 +107,8 @@ mod store;
 mod testing;
 mod types;
 
+#[doc(hidden)]
+pub use self::store::{lag::CLOCK_TOLERANCE_MS, state::MAX_OVERDUE_MS};
 pub use self::{
     commands::common::args::database_index,
     dispatch::probe::{Awaited, Ready, Wait},

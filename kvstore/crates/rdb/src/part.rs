@@ -120,10 +120,10 @@ impl Part {
     /// Subtracts `millis` from the expiry times of hash fields.
     #[doc(hidden)]
     #[must_use]
-    pub fn expiring_earlier(mut self, millis: u64) -> Self {
+    pub fn expiring_earlier(mut self, millis: i64) -> Self {
         if let Self::Fields(fields) = &mut self {
             for time in fields.iter_mut().filter_map(|field| field.deadline.as_mut()) {
-                *time = time.saturating_sub(millis);
+                *time = time.saturating_add_signed(millis.saturating_neg());
             }
         }
         self

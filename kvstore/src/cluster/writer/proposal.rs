@@ -50,6 +50,15 @@ impl Proposal {
         }
     }
 
+    /// Sets the header's timestamp. The command is copied unless it has one.
+    pub(crate) fn stamp(&mut self, time: u64) {
+        if !codec::replace_time(&mut self.0[Call::MAX_BYTES..], time)
+            && let Some(stamped) = codec::with_time(self.command(), Call::MAX_BYTES, time)
+        {
+            self.0 = stamped;
+        }
+    }
+
     pub(super) fn with_call(self, call: &Call) -> Bytes {
         let mut header = [0; Call::MAX_BYTES];
         let mut rest = &mut header[..];

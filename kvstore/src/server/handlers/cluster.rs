@@ -142,7 +142,7 @@ async fn keys_in_slot(env: Env<'_>, slot: &[u8], limit: usize) -> Result<Vec<Byt
         return Ok(keys);
     }
     while keys.len() < limit && cursor != Cursor::at(slot + 1) {
-        let page = env.coordinator.inspect(group, move |machine| {
+        let page = env.coordinator.inspect_keys(env.cluster.settings.read, group, move |machine| {
             machine.database(0, None).scan(cursor, slot + 1, [&b"COUNT"[..], b"4096"])
         });
         let page = page.await??;

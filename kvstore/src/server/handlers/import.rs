@@ -127,14 +127,14 @@ impl Job for DigestKeys {
             let (_, keyspace) = machine.store().databases().find(|(number, _)| *number == database)?;
             keyspace.get(key).filter(|record| !record.is_expired(machine.store().clock())).cloned()
         };
-        let (records, clock_lead): (Vec<_>, _) = coordinator
+        let (records, clock_offset): (Vec<_>, _) = coordinator
             .inspect(group, move |machine| {
-                (keys.iter().map(|key| copy(machine, key)).collect(), machine.store().clock_lead())
+                (keys.iter().map(|key| copy(machine, key)).collect(), machine.store().clock_offset())
             })
             .await?;
         let hash = move || {
             let fingerprints =
-                records.iter().map(|record| Fingerprint::of_record(record.as_ref()?, clock_lead, horizon));
+                records.iter().map(|record| Fingerprint::of_record(record.as_ref()?, clock_offset, horizon));
             fingerprints.map(|found| found.map(|it| (it.digest, it.expires_at))).collect()
         };
         let hashed =

@@ -223,7 +223,7 @@ impl Job for ScanPage {
     async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
         let cursor = cursor_of(self.cursor)?;
         let end = self.end.min(HASH_SLOTS);
-        let page = coordinator.inspect(group, move |machine| {
+        let page = coordinator.inspect_keys(coordinator.cluster.settings.read, group, move |machine| {
             machine.database(self.database, None).scan(
                 cursor,
                 end,

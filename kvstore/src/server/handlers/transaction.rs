@@ -83,7 +83,7 @@ async fn add_watched_keys(cx: &mut Context<'_>) -> HandlerResult {
     let transaction = &mut cx.local.transaction;
     transaction.reserve_watched(cx.args.from(1).map(<[u8]>::len).sum(), cx.args.len() - 1)?;
     let keys: Vec<Bytes> = cx.args.from(1).map(Bytes::copy_from_slice).collect();
-    let watched = coordinator.inspect(group, move |machine| {
+    let watched = coordinator.inspect_keys(cx.env.cluster.settings.read, group, move |machine| {
         let state = machine.database(database, None);
         keys.into_iter()
             .map(|key| WatchedKey { group, database, revision: state.revision(&key), key })

@@ -7,5 +7,5 @@ mod stores;
 
 pub(super) use self::{
     disk::{Disk, Space},
-    process::{Machine, Process},
+    process::{Machine, Process, START},
 };

@@ -50,6 +50,10 @@ impl platform::Platform for Process {
         UNIX_EPOCH + self.machine.unix_time()
     }
 
+    fn simulated_monotonic_clock(&self) -> Option<Duration> {
+        Some(self.machine.clocks.monotonic(self.machine.world.trace.elapsed()))
+    }
+
     fn offload(&self, job: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
         let process = self.clone();
         tokio::spawn(async move {

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use kvstore_testkit::MachineClocks;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -17,13 +18,14 @@ use super::disk::Disk;
 use crate::simulation::world::World;
 
 /// The Unix time at which every run starts.
-const START_MILLIS: u64 = 1_800_000_000_000;
+pub(in crate::simulation) const START: Duration = Duration::from_hours(500_000);
 
 #[derive(Debug)]
 pub(in crate::simulation) struct Machine {
     pub(super) world: Arc<World>,
     pub(super) node: u64,
-    /// How far the wall clock is ahead.
+    pub(in crate::simulation) clocks: MachineClocks,
+    /// How far the wall clock is ahead of that.
     pub(in crate::simulation) skew_millis: AtomicI64,
     /// The most that a disk access takes in addition to the usual.
     pub(in crate::simulation) disk_delay_millis: AtomicU64,
@@ -36,6 +38,7 @@ impl Machine {
         Self {
             world,
             node,
+            clocks: MachineClocks::default(),
             skew_millis: AtomicI64::new(0),
             disk_delay_millis: AtomicU64::new(0),
             rejected_percent: AtomicU64::new(0),
@@ -43,8 +46,9 @@ impl Machine {
     }
 
     pub(super) fn unix_time(&self) -> Duration {
-        Duration::from_millis(START_MILLIS.saturating_add_signed(self.skew_millis.load(Relaxed)))
-            + self.world.trace.elapsed()
+        Duration::from_millis(
+            (START.as_millis() as u64).saturating_add_signed(self.skew_millis.load(Relaxed)),
+        ) + self.clocks.wall(self.world.trace.elapsed())
     }
 
     pub(super) fn trace(&self, kind: &str, bytes: &[u8]) {

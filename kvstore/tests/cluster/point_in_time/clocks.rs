@@ -2,7 +2,7 @@
 
 use std::{fs::File, time::UNIX_EPOCH};
 
-use kvstore_testkit::{Cluster, clock, eventually};
+use kvstore_testkit::{Cluster, HOST, clock, eventually};
 
 use super::archive::{Archive, ask};
 
@@ -143,4 +143,43 @@ fn a_clock_that_was_behind_brings_no_later_write_into_a_restore_even_if_the_stor
     archive.catch_up(&cluster);
     File::open(archive.objects("0/log").last().unwrap()).unwrap().set_modified(UNIX_EPOCH).unwrap();
     assert!(!ask::<bool>(&archive.restore(&point, &[]).unwrap(), "EXISTS mistake"));
+}
+
+#[test]
+fn a_ttl_from_after_a_jump_survives_a_restore_and_the_step_of_an_operator() {
+    if !clock::can_be_set() {
+        return;
+    }
+    let archive = Archive::new();
+    let cluster = start(&archive, 1);
+    let endpoint = format!("--endpoints={HOST}:{}", cluster.resp[0]);
+    let run = |args: &[&str]| {
+        let output = kvstore_testkit::run(&[args, &[&endpoint]].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    ask::<()>(&cluster, "SET old 1 EX 3600");
+    assert!(run(&["member", "step-time"]).contains("nothing has changed"));
+    clock::set(&cluster.clock(1), DAY);
+    wait_for_alarm(&cluster, 1, "s behind the clocks");
+    ask::<()>(&cluster, "SET new 1 EX 3600");
+    let backup = cluster.directory.path().join("pending").display().to_string();
+    run(&["backup", "save", &backup]);
+    archive.catch_up(&cluster);
+    let restore = |source: &str| {
+        let mut restored = Cluster::new(1, &["--restore", source]);
+        clock::set(&restored.clock(1), DAY);
+        restored.start_node(1);
+        restored.wait_until_it_reads(1);
+        restored
+    };
+    let restored = [restore(&backup), restore(&archive.url)];
+    run(&["member", "step-time"]);
+    for cluster in restored.iter().chain([&cluster]) {
+        eventually(
+            "the old key expires",
+            || if ask(cluster, "EXISTS old") { Err("it exists") } else { Ok(()) },
+        );
+        assert!((3_000..=3_601).contains(&ask::<i64>(cluster, "TTL new")));
+    }
 }

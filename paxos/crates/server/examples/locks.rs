@@ -30,7 +30,7 @@ impl paxos::typed::TypedStateMachine for Locks {
     type Answer = Option<Lock>;
 
     fn apply(&mut self, (name, owner, lease): Self::Command) -> Option<u64> {
-        let now = service::now();
+        let now = service::now() - service::downtime(); // stands still during an outage or a step of the time
         self.held.retain(|_, lock| lock.until > now);
         if self.held.get(&name).is_some_and(|lock| lock.owner != owner) {
             return None;
@@ -41,7 +41,9 @@ impl paxos::typed::TypedStateMachine for Locks {
     }
 
     fn query(&self, name: String) -> Option<Lock> {
-        self.held.get(&name).filter(|lock| lock.until > service::now()).cloned()
+        let lock = self.held.get(&name)?.clone();
+        Some(Lock { until: lock.until + service::downtime(), ..lock })
+            .filter(|lock| lock.until > service::now())
     }
 }
 

@@ -10,6 +10,7 @@ pub mod clock;
 mod examples;
 pub mod help;
 pub mod http;
+mod machine_clocks;
 pub mod manual;
 mod process;
 mod processes;
@@ -19,6 +20,7 @@ mod wait;
 
 pub use addresses::{HOST, Host, free_port_block, free_ports};
 pub use examples::example;
+pub use machine_clocks::MachineClocks;
 pub use process::{is_alive, signal, wait_for_end, with_timeout};
 pub use processes::Processes;
 pub use tools::{has_tool, missing, skip};

@@ -7,14 +7,21 @@ use alloc::{
 use core::time::Duration;
 
 use crate::{
-    peers::Peers,
+    peers::{Beat, Peers},
     types::{NodeId, Time},
+    wire::time::Report,
 };
 
 /// Since 1970, or since the origin of the monotonic clock. Every input passes through [`micros`], so no sum overflows.
 pub(crate) type Micros = i64;
 
 pub(super) const SECOND: Micros = 1_000_000;
+/// Clocks that differ by less agree.
+pub(crate) const TOLERANCE: Micros = SECOND / 2;
+/// Steering makes a duration longer by at most 1%.
+pub(super) const SLOWDOWN: Micros = 101;
+/// It makes one shorter by at most 0.1%, which is twice the drift that NTP corrects.
+pub(super) const SPEEDUP: Micros = 1_000;
 /// The end of the year 9999.
 const MAX: Duration = Duration::from_millis(253_402_300_799_999);
 
@@ -72,8 +79,58 @@ impl Reading {
     }
 }
 
+/// A peer's [`Report`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Received {
+    time: Option<Micros>,
+    pub(super) is_verified: bool,
+    pub(super) stepped_to: Micros,
+    pub(super) is_confirmed: bool,
+    /// When this node has sent the heartbeat that the report answers.
+    pub(super) asked_at: Micros,
+    at: Micros,
+    round_trip: Micros,
+}
+
+impl Received {
+    /// `None` unless `beat`, which came with the report, completes a round trip.
+    pub(crate) fn new(report: Report, beat: Beat, peers: &Peers, now: Time) -> Option<Self> {
+        let Report { time, is_verified, stepped_to, is_confirmed } = report;
+        let bounded = |time| micros(Duration::from_micros(time));
+        Some(Self {
+            time: time.map(bounded),
+            is_verified,
+            stepped_to: bounded(stepped_to),
+            is_confirmed,
+            asked_at: bounded(beat.echo?.sent_micros),
+            at: micros(now.since_origin()),
+            round_trip: micros(peers.round_trip(beat, now)?),
+        })
+    }
+
+    pub(super) fn time_at(&self, reading: Reading) -> Option<Interval> {
+        let sent = self.time?;
+        let least = (reading.before - self.at - 1).max(0);
+        let most = reading.after - self.at + self.round_trip + 2;
+        Some(Interval {
+            earliest: sent + least - least / SLOWDOWN - least / SPEEDUP,
+            latest: sent + most + 2 * most / SPEEDUP,
+        })
+    }
+}
+
+/// What the node `own` knows at a heartbeat, other than the time.
+pub(crate) struct Surroundings<'a> {
+    pub(crate) own: NodeId,
+    pub(crate) peers: &'a Peers,
+    /// The voters of each of its groups.
+    pub(crate) groups: &'a BTreeSet<Vec<NodeId>>,
+    /// How long the system has been asleep since the last heartbeat, if it knows. The monotonic clock omits that.
+    pub(crate) suspended: Micros,
+}
+
 /// The wall clocks at one reading.
-pub(crate) struct Sample {
+pub(super) struct Sample {
     pub(super) reading: Reading,
     /// The peers that are not known to be down, with their wall clocks once a round trip has completed.
     pub(super) peers: BTreeMap<NodeId, Option<Interval>>,
@@ -81,18 +138,21 @@ pub(crate) struct Sample {
     pub(super) medians: Option<[Interval; 2]>,
     /// Whether they are a majority of all groups' voters together.
     pub(super) has_majority: bool,
+    /// Whether every group has lost a majority.
+    pub(super) is_isolated: bool,
 }
 
 impl Sample {
-    /// `groups` has the voters of each group of the node `own`.
-    pub(crate) fn new(own: NodeId, reading: Reading, peers: &Peers, groups: &BTreeSet<Vec<NodeId>>) -> Self {
+    /// A peer's clock counts only if that peer has answered a heartbeat from `since` or later.
+    pub(super) fn new(reading: Reading, surroundings: &Surroundings<'_>, since: Micros) -> Self {
+        let Surroundings { own, peers, groups, .. } = *surroundings;
         let now = Time::at(duration(reading.before));
         let bounds = peers.wall_clocks(now);
         let clock_of = |node: &NodeId| {
             if *node == own {
                 return Some(Interval::at(reading.wall));
             }
-            let bounds = bounds.get(node)?;
+            let bounds = bounds.get(node).filter(|_| peers.has_answered(*node, Time::at(duration(since))))?;
             Some(Interval {
                 earliest: micros(*bounds.start()),
                 latest: micros(*bounds.end()) + reading.after - reading.before,
@@ -110,6 +170,9 @@ impl Sample {
             medians: Interval::medians(voters.iter().filter_map(clock_of))
                 .filter(|_| groups.iter().any(is_majority)),
             has_majority: is_majority(&voters),
+            is_isolated: groups
+                .iter()
+                .all(|it| 2 * it.iter().filter(|node| is_down(node)).count() >= it.len()),
         }
     }
 }

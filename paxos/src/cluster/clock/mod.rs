@@ -4,7 +4,8 @@
 //! |---|---|
 //! | date | The median of the running voters' wall clocks. It can jump in both directions. |
 //! | cluster time | Starts at the date, and advances with the monotonic clocks. The date only steers its rate. |
-//! | step | A jump of cluster time, always forward: to a date that has persisted, or to a time in a log. |
+//! | interruption | A node's clocks have jumped, or it has lost its peers. It gives no timestamps until they verify its time. |
+//! | step | The end of an outage, or a jump of cluster time: to a date that has persisted, or to a time in a log. |
 //!
 //! Each node sends its cluster time with its heartbeats. A node that starts adopts that of its peers, so it is lost only when
 //! all nodes stop.
@@ -17,12 +18,16 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod agreement;
+mod anchor;
+mod date;
 mod evidence;
 mod rule;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::{
-    evidence::{Micros, Reading, Sample, duration, micros},
-    rule::{Alarm, Clock, TOLERANCE},
+    date::Alarm,
+    evidence::{Micros, Reading, Received, Surroundings, TOLERANCE, duration, micros},
+    rule::{Clock, Gap},
 };

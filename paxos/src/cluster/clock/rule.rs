@@ -1,127 +1,128 @@
-//! Decides the cluster time of one node.
+//! Decides the cluster time of one node. Each heartbeat applies these rules:
+//!
+//! 1. If this machine's clocks have jumped, or it has lost its peers, its time is interrupted.
+//! 2. The time is the median of the nodes' times. Interrupted nodes count only if all are, and then most were out.
+//! 3. It steps to a later time in the log, or to a later date that has persisted.
 
 use alloc::{collections::BTreeMap, vec::Vec};
-use core::{fmt, time::Duration};
+use core::time::Duration;
 
-use super::evidence::{Interval, Micros, Reading, SECOND, Sample, duration, micros};
+use super::{
+    agreement::{Vote, agree},
+    anchor::Anchor,
+    date::{Alarm, Leads, MAX_CORRECTION},
+    evidence::{Interval, Micros, Reading, Received, SECOND, Sample, Surroundings, TOLERANCE, micros},
+};
 use crate::{
     planted::{self, Bug},
     types::NodeId,
     wire::time::Report,
 };
 
-/// Clocks that differ by less agree.
-pub(crate) const TOLERANCE: Micros = SECOND / 2;
-/// Steering makes a duration longer by at most 1%.
-const SLOWDOWN: Micros = 101;
-/// It makes one shorter by at most 0.1%, which is twice the drift that NTP corrects.
-const SPEEDUP: Micros = 1_000;
-const MIN_STEP: Micros = 2 * SECOND;
-/// How long a jump of the date must persist before it is believed.
-pub(super) const GRACE_PERIOD: Micros = 60 * SECOND;
-/// Covers every mistaken time zone. A step cannot be undone, so a confirmed time takes no larger one.
-pub(super) const MAX_CORRECTION: Micros = 15 * 3_600 * SECOND;
-/// A time is confirmed once it has agreed with the date for longer than NTP takes to correct a machine that has booted.
-pub(super) const CONFIRMATION: Micros = 600 * SECOND;
-/// How long a node that could start the time waits for peers that may have one. Releases before 0.2.5 never report.
-const START_TIMEOUT: Micros = SECOND;
-/// How long it takes to learn whether the peers' clocks have jumped together with the local one.
-const SETTLING: Micros = SECOND / 2;
-const REPORT_LIFETIME: Micros = 60 * SECOND;
+/// How long a node waits for a peer that runs, and the shortest pause that is an outage.
+const TIMEOUT: Micros = 2 * SECOND;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Clock {
+    /// A longer time between two heartbeats is a pause of the process, or a jump of its monotonic clock.
+    max_interval: Micros,
     /// `None` until the time is known.
     anchor: Option<Anchor>,
+    /// Set until the peers have verified the time.
+    interruption: Option<Interruption>,
     reports: BTreeMap<NodeId, Received>,
     /// The latest time that a log is known to contain.
     logged: Micros,
-    /// Where the last step of any node has ended. A node that has missed it has no vote on the time.
-    stepped_to: Micros,
-    /// Whether a running peer had yet to report that step at the last sample.
-    has_peer_before_step: bool,
-    /// The sum of this node's steps.
-    skipped: Micros,
-    is_confirmed: bool,
+    gap: Gap,
+    leads: Leads,
     /// How far the local wall clock was ahead of the date, if the last sample had one.
     skew: Option<Micros>,
-    // The remaining times are monotonic.
-    could_start_at: Option<Micros>,
-    agrees_since: Option<Micros>,
+    /// When the monotonic clock has last lost track of the peers' clocks. Only later round trips count.
+    jumped_at: Micros,
+    /// When the peers have reported whether their wall clocks have jumped together with the local one.
     settles_at: Micros,
-    last_agreed_at: Option<Micros>,
-    /// Since when most wall clocks have been ahead, and by how much.
-    lag: Option<(Micros, Micros)>,
 }
 
-/// The cluster time and the date at a reading.
-#[derive(Clone, Copy, Debug)]
-struct Anchor {
-    reading: Reading,
-    time: Micros,
-    date: Micros,
+#[derive(Clone, Copy, Debug, Default)]
+struct Interruption {
+    is_outage: bool,
+    /// Since when the node has had some evidence, and waits for the rest. Monotonic.
+    waits_since: Option<Micros>,
 }
 
-impl Anchor {
-    fn advanced_to(self, reading: Reading) -> Self {
-        let least = (reading.before - self.reading.after).max(0);
-        let most = (reading.after - self.reading.before).max(0);
-        let date =
-            Interval { earliest: self.date + least, latest: self.date + most }.nearest_to(reading.wall);
-        let possible = Interval {
-            earliest: self.time + least - least / SLOWDOWN,
-            latest: self.time + most + most / SPEEDUP,
-        };
-        // Steering would take months.
-        let is_out_of_reach = (self.time - self.date).abs() > MAX_CORRECTION;
-        let target = if is_out_of_reach { self.time + reading.before - self.reading.before } else { date };
-        Self { reading, time: possible.nearest_to(target), date }
+/// The last interruption or step, in cluster time. Those that follow each other closely are merged.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gap {
+    pub(crate) began: Micros,
+    pub(crate) ended: Micros,
+    /// Where the last step of any node has ended. A node that has missed it has no vote on the time.
+    pub(crate) stepped_to: Micros,
+    /// Whether it has caught up with the date, so that less time may have passed.
+    pub(crate) is_correction: bool,
+}
+
+impl Gap {
+    fn extend(&mut self, from: Micros, to: Micros) {
+        if from.min(to) >= self.ended + TIMEOUT {
+            *self = Self { began: from, is_correction: false, ..*self };
+        }
+        self.began = self.began.min(to);
+        self.ended = to;
     }
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Received {
-    time: Option<Micros>,
-    stepped_to: Micros,
-    is_confirmed: bool,
-    at: Micros,
-    round_trip: Micros,
-}
-
-impl Received {
-    fn time_at(&self, reading: Reading) -> Option<Interval> {
-        let sent = self.time?;
-        let least = (reading.before - self.at - 1).max(0);
-        let most = reading.after - self.at + self.round_trip + 2;
-        Some(Interval {
-            earliest: sent + least - least / SLOWDOWN - least / SPEEDUP,
-            latest: sent + most + 2 * most / SPEEDUP,
-        })
-    }
-}
-
-/// Each has the difference, which is negative for a clock that is behind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Alarm {
-    /// Of the local wall clock from the date.
-    WrongClock(Micros),
-    /// Of cluster time from the date.
-    Converging(Micros),
-    /// Likewise, if only an operator can end it.
-    Stuck(Micros),
 }
 
 impl Clock {
+    pub(crate) fn new(heartbeat_interval: Duration) -> Self {
+        Self {
+            max_interval: TOLERANCE.max(2 * micros(heartbeat_interval)),
+            anchor: None,
+            interruption: Some(Interruption::default()),
+            reports: BTreeMap::new(),
+            logged: 0,
+            gap: Gap::default(),
+            leads: Leads::default(),
+            skew: None,
+            jumped_at: 0,
+            settles_at: 0,
+        }
+    }
+
+    /// This node's estimate, which may be wrong during an interruption.
     pub(crate) fn now(&self, reading: Reading) -> Option<Micros> {
         let Anchor { time, date, .. } = self.anchor?.advanced_to(reading);
         Some(if planted::is(Bug::TimeFollowsWallClocks) { date } else { time })
     }
 
+    /// Like [`now`](Self::now), but it stands still during an interruption.
+    pub(crate) fn last_verified(&self, reading: Reading) -> Option<Micros> {
+        let last = if self.interruption.is_some() { self.gap.ended } else { self.anchor?.time };
+        self.now(reading).map(|now| if self.is_verified(reading) { now } else { last })
+    }
+
+    fn is_verified(&self, reading: Reading) -> bool {
+        self.interruption.is_none() && !self.has_jumped(reading)
+    }
+
+    /// Whether [`synchronize`](Self::synchronize) has just run, so that it would hardly find anything new.
+    pub(crate) fn is_fresh(&self, reading: Reading) -> bool {
+        self.anchor.is_some_and(|it| it.elapsed(reading) < SECOND / 100) && !self.has_jumped(reading)
+    }
+
+    /// The time for a command. After a step it waits for the peers: a command that one of them stamps with the old time would
+    /// get that of an earlier command, and its lease would end early.
+    pub(crate) fn timestamp(&self, reading: Reading) -> Option<Micros> {
+        let time = self.now(reading).filter(|_| self.is_verified(reading))?;
+        let Gap { stepped_to, .. } = self.gap;
+        let awaits_peer = time < stepped_to + TIMEOUT
+            && self.reports.values().any(|it| it.stepped_to < stepped_to)
+            && !planted::is(Bug::StepIsRecordedAtOnce);
+        (!awaits_peer).then_some(time)
+    }
+
     /// The most credible calendar time. Unlike cluster time, it also follows a date that has gone back and persisted.
     pub(crate) fn calendar(&self, reading: Reading) -> Option<Micros> {
         let Anchor { time, date, .. } = self.anchor?.advanced_to(reading);
-        let has_just_agreed = self.last_agreed_at.is_some_and(|at| reading.before - at < GRACE_PERIOD);
-        Some(if has_just_agreed { time } else { time.min(date) })
+        Some(if self.leads.has_just_agreed(reading.before) { time } else { time.min(date) })
     }
 
     /// How far cluster time is ahead of the date. `None` without the clocks of a majority.
@@ -129,70 +130,43 @@ impl Clock {
         self.skew.and(self.anchor).map(|anchor| anchor.time - anchor.date)
     }
 
-    /// How long [`lead`](Self::lead) may still be too small, because the local wall clock has jumped back.
+    /// How long [`lead`](Self::lead) may still be wrong, because the local wall clock has jumped.
     pub(crate) fn settles_in(&self, reading: Reading) -> Micros {
-        let has_jumped = self.anchor.is_some_and(|Anchor { reading: last, .. }| {
-            last.wall + reading.before - last.after - reading.wall >= TOLERANCE
-        });
-        if has_jumped { SETTLING } else { (self.settles_at - reading.before).max(0) }
+        let has_jumped = self.anchor.is_some_and(|anchor| anchor.wall_jump(reading) != 0);
+        if has_jumped { TOLERANCE } else { (self.settles_at - reading.before).max(0) }
     }
 
     pub(crate) const fn skew(&self) -> Option<Micros> {
         self.skew
     }
 
-    pub(crate) const fn stepped_to(&self) -> Micros {
-        self.stepped_to
-    }
-
-    pub(crate) const fn has_peer_before_step(&self) -> bool {
-        self.has_peer_before_step
-    }
-
-    pub(crate) const fn skipped(&self) -> Micros {
-        self.skipped
+    pub(crate) const fn gap(&self) -> Gap {
+        self.gap
     }
 
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let is_large = |difference: &Micros| difference.abs() >= TOLERANCE;
-        let of_time = |lead: Micros| {
-            if lead > MAX_CORRECTION || !self.may_step(-lead) {
-                Alarm::Stuck(lead)
-            } else {
-                Alarm::Converging(lead)
-            }
-        };
-        self.skew
-            .filter(is_large)
-            .map(Alarm::WrongClock)
-            .into_iter()
-            .chain(self.lead().filter(is_large).map(of_time))
-            .collect()
+        let of_time = self.lead().filter(is_large).map(|lead| self.leads.alarm(lead));
+        self.skew.filter(is_large).map(Alarm::WrongClock).into_iter().chain(of_time).collect()
     }
 
     /// `reading` must follow the timestamp of the heartbeat that carries the report.
     pub(crate) fn report(&self, reading: Reading) -> Report {
         Report {
             time: self.now(reading).map(Micros::unsigned_abs),
-            stepped_to: self.stepped_to.unsigned_abs(),
-            is_confirmed: self.is_confirmed,
+            // Nodes without a majority must not vouch for each other.
+            is_verified: self.is_verified(reading) && self.skew.is_some(),
+            stepped_to: self.gap.stepped_to.unsigned_abs(),
+            is_confirmed: self.leads.is_confirmed,
         }
     }
 
-    /// Any report will do, even one that was overtaken, because `round_trip` bounds its age.
-    pub(crate) fn receive(&mut self, from: NodeId, report: Report, round_trip: Duration, at: Micros) {
-        let Report { time, stepped_to, is_confirmed } = report;
-        let bounded = |time| micros(Duration::from_micros(time));
-        self.reports.insert(
-            from,
-            Received {
-                time: time.map(bounded),
-                stepped_to: bounded(stepped_to),
-                is_confirmed,
-                at,
-                round_trip: micros(round_trip),
-            },
-        );
+    /// Any report will do, even one that was overtaken, because its round trip bounds its age.
+    pub(crate) fn receive(&mut self, from: NodeId, report: Received) {
+        if report.asked_at >= self.jumped_at {
+            self.leads.is_confirmed |= report.is_confirmed;
+            self.reports.insert(from, report);
+        }
     }
 
     /// Takes effect with the next sample.
@@ -200,130 +174,145 @@ impl Clock {
         self.logged = self.logged.max(time);
     }
 
-    pub(crate) fn synchronize(&mut self, sample: &Sample) {
-        let reading = sample.reading;
+    /// For an operator who vouches for the date. Returns the length of the step, or `None` if the date is unknown.
+    pub(crate) fn step_to_date(&mut self) -> Option<Micros> {
+        let lag = -self.lead().filter(|_| self.interruption.is_none())?;
+        let anchor = self.anchor.as_mut()?;
+        if lag < TOLERANCE || planted::is(Bug::LongStepIsRefused) {
+            return Some(0);
+        }
+        let from = core::mem::replace(&mut anchor.time, anchor.date);
+        self.note_step(from, from + lag, from + lag);
+        Some(lag)
+    }
+
+    pub(crate) fn synchronize(&mut self, reading: Reading, surroundings: &Surroundings<'_>) {
         if reading.was_interrupted() {
             return;
         }
         self.settles_at = reading.before + self.settles_in(reading);
-        self.reports.retain(|_, received| reading.before - received.at < REPORT_LIFETIME);
-        let own = self.anchor.map(|anchor| anchor.advanced_to(reading));
-        let last_step = self.stepped_to;
-        let Some(mut time) = self.agree_with_peers(own.map(|own| own.time), sample) else { return };
-        if let Some(later) = self.due_step(time, sample) {
-            time = later;
-            self.stepped_to = self.stepped_to.max(later);
+        let mut own = self.advance(reading, surroundings.suspended);
+        let sample = Sample::new(reading, surroundings, self.jumped_at);
+        self.reports.retain(|peer, _| sample.peers.contains_key(peer));
+        if sample.is_isolated && !self.reports.values().any(|it| it.is_verified) {
+            self.interrupt(own, true);
         }
-        if self.stepped_to > last_step {
-            self.skipped += own.map_or(0, |own| (time - own.time).max(0));
-            self.last_agreed_at = None;
+        let was_verified = self.interruption.is_none();
+        if let Some(own) = own.as_mut().filter(|own| !was_verified && self.logged - own.time >= TOLERANCE) {
+            own.time = self.logged;
         }
-        let mut reports = sample.peers.keys().filter_map(|peer| self.reports.get(peer));
-        self.has_peer_before_step = reports.any(|received| received.stepped_to < self.stepped_to);
+        let last_step = self.gap.stepped_to;
+        let vote = agree(self.votes(own, reading), sample.medians);
+        let agreed = self.accept(vote, &sample).map(|vote| self.adopt(vote, own, reading));
+        let Some(time) = agreed.or(own.map(|own| own.time)) else { return };
         // Either of two medians may be the wrong one.
-        let date = sample
-            .medians
-            .into_iter()
-            .flatten()
-            .map(|median| median.choose(reading.wall, time))
-            .min_by_key(|date| date.abs_diff(time));
+        let dates = sample.medians.into_iter().flatten().map(|median| median.choose(reading.wall, time));
+        let date = dates.min_by_key(|date| date.abs_diff(time));
         self.skew = date.map(|date| reading.wall - date);
-        let last_known = own.filter(|_| self.stepped_to == last_step).map_or(time, |own| own.date);
-        self.anchor = Some(Anchor { reading, time, date: date.unwrap_or(last_known) });
-        self.track_agreement(reading.before);
+        let last_known = own.filter(|_| self.gap.stepped_to == last_step).map_or(time, |own| own.date);
+        let mut anchor = Anchor { reading, time, date: date.unwrap_or(last_known) };
+        if agreed.is_some() {
+            date.into_iter().for_each(|date| self.leads.note(time - date, reading.before));
+            if let Some(later) = self.due_step(anchor, &sample) {
+                self.note_step(time, later, later);
+                anchor.time = later;
+                anchor.date = date.unwrap_or(later);
+            }
+        }
+        self.anchor = Some(anchor);
     }
 
-    /// Keeps `own` at the median of the nodes' times. Of two medians it takes the later, because a monotonic clock stops while
-    /// its machine is suspended.
-    fn agree_with_peers(&mut self, own: Option<Micros>, sample: &Sample) -> Option<Micros> {
-        let reading = sample.reading;
-        let reports = sample
-            .peers
-            .keys()
-            .filter_map(|peer| self.reports.get(peer))
-            .filter(|_| !planted::is(Bug::TimeIsNotShared));
-        let stepped_to = reports.clone().map(|it| it.stepped_to).fold(self.stepped_to, Micros::max);
-        self.is_confirmed |= reports.clone().any(|it| it.is_confirmed);
-        let current = own.filter(|_| self.stepped_to == stepped_to);
-        let times = reports.filter(|it| it.stepped_to == stepped_to).filter_map(|it| it.time_at(reading));
-        let median = Interval::medians(times.chain(current.map(Interval::at))).map(|[_, upper]| upper);
-        let time = match (own, median) {
-            (Some(own), Some(median)) if current.is_some() => median.nearest_to(own),
-            (Some(own), median) => median?.choose(reading.wall, own).max(own),
-            (None, median) => self.start(median, sample)?,
-        };
-        self.stepped_to = stepped_to;
-        Some(time)
+    /// Whether the machine may have been paused or suspended since the last heartbeat.
+    fn has_jumped(&self, reading: Reading) -> bool {
+        self.anchor.is_some_and(|it| it.elapsed(reading) > self.max_interval || it.wall_jump(reading) > 0)
+            && !planted::is(Bug::JumpedClockIsTrusted)
     }
 
-    /// Adopts the peers' time, or starts at the date. Of two dates it takes the earlier, since only that error can be corrected.
-    fn start(&mut self, of_peers: Option<Interval>, sample: &Sample) -> Option<Micros> {
-        let Some(source) = of_peers.or(sample.medians.map(|[lower, _]| lower)) else {
-            self.could_start_at = None;
-            return None;
+    fn advance(&mut self, reading: Reading, suspended: Micros) -> Option<Anchor> {
+        let last = self.anchor?;
+        let mut own = last.advanced_to(reading);
+        if self.has_jumped(reading) {
+            let slept = suspended.min(last.wall_jump(reading)).max(0);
+            own.time += slept;
+            own.date += slept;
+            self.jumped_at = reading.after;
+            self.reports.clear();
+            self.interrupt(Some(last), last.elapsed(reading) + slept >= TIMEOUT);
+        }
+        Some(own)
+    }
+
+    fn interrupt(&mut self, last_verified: Option<Anchor>, is_outage: bool) {
+        let Some(Anchor { time, .. }) = last_verified else { return };
+        if self.interruption.is_none() {
+            self.gap.extend(time, time);
+        }
+        let was_outage = self.interruption.is_some_and(|it| it.is_outage);
+        self.interruption = Some(Interruption { is_outage: is_outage || was_outage, waits_since: None });
+    }
+
+    fn votes(&self, own: Option<Anchor>, reading: Reading) -> impl Iterator<Item = Vote> + Clone {
+        let own = own.map(|own| Vote {
+            time: Interval::at(own.time),
+            stepped_to: self.gap.stepped_to,
+            is_verified: self.interruption.is_none(),
+        });
+        let reports = self.reports.values().filter(|_| !planted::is(Bug::TimeIsNotShared));
+        let of_peer = move |it: &Received| {
+            Some(Vote { time: it.time_at(reading)?, stepped_to: it.stepped_to, is_verified: it.is_verified })
         };
+        reports.filter_map(of_peer).chain(own)
+    }
+
+    /// An interruption ends with a precise time, from a verified peer or from all peers. After a timeout, any will do.
+    fn accept(&mut self, vote: Option<Vote>, sample: &Sample) -> Option<Vote> {
+        let Some(Interruption { waits_since, .. }) = &mut self.interruption else { return vote };
         let now = sample.reading.before;
-        let have_all_reported =
-            sample.peers.iter().all(|(peer, clock)| clock.is_some() && self.reports.contains_key(peer));
-        let is_certain =
-            source.latest - source.earliest < TOLERANCE && (of_peers.is_some() || have_all_reported);
-        (is_certain || now - *self.could_start_at.get_or_insert(now) >= START_TIMEOUT)
-            .then(|| source.choose(sample.reading.wall, 0))
+        *waits_since = vote.and(waits_since.or(Some(now)));
+        let has_reported =
+            |(peer, clock): (_, &Option<_>)| clock.is_some() && self.reports.contains_key(peer);
+        vote.filter(|Vote { time, is_verified, .. }| {
+            let is_complete = *is_verified || sample.peers.iter().all(has_reported);
+            (is_complete && time.latest - time.earliest < TOLERANCE)
+                || waits_since.is_some_and(|since| now - since >= TIMEOUT)
+        })
     }
 
-    fn due_step(&mut self, time: Micros, sample: &Sample) -> Option<Micros> {
-        let before = self.lag.take();
+    /// Returns the verified time.
+    fn adopt(&mut self, vote: Vote, own: Option<Anchor>, reading: Reading) -> Micros {
+        let before = own.map_or(0, |own| own.time);
+        let time = vote.time.choose(reading.wall, before);
+        match self.interruption.take() {
+            None if vote.stepped_to == self.gap.stepped_to => return vote.time.nearest_to(before),
+            None => self.note_step(before, time.max(before), vote.stepped_to),
+            Some(_) if own.is_none() => self.note_step(time, time, vote.stepped_to),
+            Some(Interruption { is_outage, .. }) => {
+                let were_most_out = is_outage && !vote.is_verified && !planted::is(Bug::PauseIsNoOutage);
+                self.gap.ended = time;
+                self.note_step(before, time, if were_most_out { time } else { vote.stepped_to });
+            }
+        }
+        self.gap.ended
+    }
+
+    fn due_step(&self, Anchor { time, date, reading }: Anchor, sample: &Sample) -> Option<Micros> {
         if self.logged - time >= TOLERANCE {
             // The time may have started at the earlier of two dates, which the log now refutes.
-            let later = sample.medians.map(|[_, upper]| upper.choose(sample.reading.wall, 0));
-            let is_plausible =
-                |date: &Micros| !self.is_confirmed && (0..=MAX_CORRECTION).contains(&(date - self.logged));
+            let later = sample.medians.map(|[_, upper]| upper.choose(reading.wall, 0));
+            let is_plausible = |date: &Micros| {
+                !self.leads.is_confirmed && (0..=MAX_CORRECTION).contains(&(date - self.logged))
+            };
             return later.filter(is_plausible).or(Some(self.logged));
         }
-        let [lower, _] = sample.medians.filter(|_| sample.has_majority)?;
-        let lag = Some(lower.earliest - time).filter(|lag| *lag >= MIN_STEP && self.may_step(*lag))?;
-        let now = sample.reading.before;
-        self.lag = before.filter(|(_, first)| (lag - first).abs() < MIN_STEP).or(Some((now, lag)));
-        self.lag
-            .take_if(|(since, _)| now - *since >= GRACE_PERIOD)
-            .map(|_| lower.choose(sample.reading.wall, time))
+        (sample.has_majority && self.leads.is_step_due(reading.before)).then_some(date)
     }
 
-    const fn may_step(&self, by: Micros) -> bool {
-        by <= MAX_CORRECTION || !self.is_confirmed
-    }
-
-    fn track_agreement(&mut self, now: Micros) {
-        if self.lead().is_none_or(|lead| lead.abs() >= TOLERANCE) {
-            self.agrees_since = None;
-            return;
+    fn note_step(&mut self, from: Micros, to: Micros, stepped_to: Micros) {
+        self.gap.extend(from, to);
+        self.gap.stepped_to = stepped_to;
+        if to - from >= TOLERANCE {
+            self.gap.is_correction |= self.leads.is_behind();
+            self.leads.forget();
         }
-        self.last_agreed_at = Some(now);
-        self.is_confirmed |= now - *self.agrees_since.get_or_insert(now) >= CONFIRMATION;
-    }
-}
-
-impl fmt::Display for Alarm {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::WrongClock(ahead) | Self::Converging(ahead) | Self::Stuck(ahead)) = *self;
-        let seconds = duration(ahead.abs()).as_secs_f64();
-        let direction = if ahead > 0 { "ahead of" } else { "behind" };
-        let advice = match self {
-            Self::WrongClock(_) => {
-                return write!(
-                    f,
-                    "this machine's clock is {seconds:.1} s {direction} the majority's: synchronize it"
-                );
-            }
-            Self::Converging(1..) => "cluster time runs 1% slower until they have caught up",
-            Self::Converging(lead) if -lead < MIN_STEP => "cluster time catches up by itself",
-            Self::Converging(_) => "cluster time steps to them after a minute, which shortens TTLs",
-            Self::Stuck(1..) => "restore a new backup into empty directories with --restore-reset-time",
-            Self::Stuck(_) => "stop all nodes, and then start them, which shortens TTLs",
-        };
-        write!(
-            f,
-            "cluster time is {seconds:.1} s {direction} the clocks of most nodes: check them. If they are right, {advice}"
-        )
     }
 }

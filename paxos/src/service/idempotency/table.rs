@@ -32,7 +32,7 @@ const RECORD_BYTES: usize = 200;
 const MAX_REPLY_BYTES: usize = 256 << 20;
 const RECORDS_PER_CHUNK: usize = 1_024;
 
-/// An expiry time, and a number that makes it unique.
+/// An expiry time without the table's `postponed_ms`, and a number that makes it unique.
 type Expiry = (u64, u64);
 
 #[derive(Serialize, Deserialize)]
@@ -46,8 +46,8 @@ pub(in crate::service) struct Record {
 }
 
 impl Record {
-    fn hash(&self) -> u64 {
-        mix(mix(of_bytes(&self.key), self.digest), self.expiry.0)
+    fn hash(&self, postponed_ms: u64) -> u64 {
+        mix(mix(of_bytes(&self.key), self.digest), self.expiry.0 + postponed_ms)
     }
 
     fn take_reply(&self) -> usize {
@@ -67,6 +67,8 @@ pub(in crate::service) struct Keys {
     by_expiry: BTreeMap<Expiry, Arc<Record>>,
     with_reply: BTreeSet<Expiry>,
     added: u64,
+    /// The sum of the corrections since the table was loaded.
+    postponed_ms: u64,
     key_bytes: usize,
     reply_bytes: usize,
     digest: u64,
@@ -90,8 +92,21 @@ impl Keys {
             Some(record) if record.digest == keyed.digest => Admission::Repeat(record.clone()),
             Some(_) => Admission::Refused(Refusal::OtherCommand),
             None if self.key_bytes >= MAX_KEY_BYTES => Admission::Refused(Refusal::Full),
-            None => Admission::First(self.insert(keyed.key, keyed.digest, time_ms + keyed.retention_ms)),
+            None => Admission::First(self.insert(
+                keyed.key,
+                keyed.digest,
+                time_ms - self.postponed_ms + keyed.retention_ms,
+            )),
         }
+    }
+
+    /// Makes all keys expire later. The time must have advanced by as much.
+    #[cold]
+    pub(in crate::service) fn postpone(&mut self, by_ms: u64) {
+        self.postponed_ms += by_ms;
+        self.digest =
+            self.by_expiry.values().fold(0, |digest, record| digest ^ record.hash(self.postponed_ms));
+        lock(&self.usage).postponed_ms = self.postponed_ms;
     }
 
     fn insert(&mut self, key: &[u8], digest: u64, expires_ms: u64) -> Arc<Record> {
@@ -104,7 +119,7 @@ impl Keys {
         });
         self.key_bytes += RECORD_BYTES + key.len();
         lock(&self.usage).add(expires_ms, RECORD_BYTES + key.len());
-        self.digest ^= record.hash();
+        self.digest ^= record.hash(self.postponed_ms);
         self.by_key.insert(record.key.clone(), record.clone());
         self.by_expiry.insert(record.expiry, record.clone());
         record
@@ -144,19 +159,21 @@ impl Keys {
     /// A repeat earlier in the run, or a snapshot, may still need the reply of a record that is removed.
     #[inline]
     pub(in crate::service) fn expire(&mut self, time_ms: u64) {
-        while let Some(first) = self.by_expiry.first_entry().filter(|first| first.key().0 < time_ms) {
+        while let Some(first) =
+            self.by_expiry.first_entry().filter(|first| first.key().0 + self.postponed_ms < time_ms)
+        {
             let record = first.remove();
             self.by_key.remove(&record.key);
             self.with_reply.remove(&record.expiry);
             self.key_bytes -= RECORD_BYTES + record.key.len();
             lock(&self.usage).remove(record.expiry.0, RECORD_BYTES + record.key.len());
             self.reply_bytes -= lock(&record.reply).as_ref().map_or(0, |reply| reply.len());
-            self.digest ^= record.hash();
+            self.digest ^= record.hash(self.postponed_ms);
         }
     }
 
     pub(in crate::service) fn freeze(&self) -> FrozenKeys {
-        FrozenKeys(self.by_expiry.values().cloned().collect())
+        FrozenKeys(self.by_expiry.values().cloned().collect(), self.postponed_ms)
     }
 
     /// Also returns the rest of the snapshot.
@@ -183,7 +200,8 @@ impl Keys {
     }
 }
 
-pub(in crate::service) struct FrozenKeys(Vec<Arc<Record>>);
+/// The records, and how much later they expire.
+pub(in crate::service) struct FrozenKeys(Vec<Arc<Record>>, u64);
 
 impl FrozenKeys {
     pub(in crate::service) fn write(self, to: &mut dyn Write) -> io::Result<()> {
@@ -192,9 +210,9 @@ impl FrozenKeys {
         }
         to.write_all(&MAGIC)?;
         for records in self.0.chunks(RECORDS_PER_CHUNK) {
-            let stored = records
-                .iter()
-                .map(|it| Stored(ByteBuf::from(&*it.key), it.digest, it.expiry.0, lock(&it.reply).clone()));
+            let stored = records.iter().map(|it| {
+                Stored(ByteBuf::from(&*it.key), it.digest, it.expiry.0 + self.1, lock(&it.reply).clone())
+            });
             let mut bytes = Vec::new();
             ciborium::into_writer(&stored.collect::<Vec<_>>(), &mut bytes).map_err(io::Error::other)?;
             to.write_all(&(bytes.len() as u64).to_le_bytes())?;
@@ -223,6 +241,23 @@ mod tests {
         assert_eq!(call(&mut keys, 2, 11, "second"), "second");
         keys.expire(22);
         assert_eq!((keys.digest(), keys.reply_bytes), (0, 0));
+    }
+
+    #[test]
+    fn postponed_keys_keep_their_remaining_time_also_in_a_snapshot() {
+        let mut keys = Keys::default();
+        call(&mut keys, 1, 0, "first");
+        keys.postpone(1_000);
+        call(&mut keys, 2, 1_005, "second");
+        let mut snapshot = Vec::new();
+        keys.freeze().write(&mut snapshot).unwrap();
+        let (restored, _) = Keys::read(&snapshot[..]).unwrap();
+        assert_eq!(restored.digest(), keys.digest());
+        for mut keys in [keys, restored] {
+            let replies = [(1, 1_010), (1, 1_011), (2, 1_015), (2, 1_016)]
+                .map(|(key, time_ms)| call(&mut keys, key, time_ms, "again"));
+            assert_eq!(replies, ["first", "again", "second", "again"]);
+        }
     }
 
     #[test]

@@ -17,6 +17,8 @@ pub(in crate::service) const MAX_KEY_BYTES: usize = 256 << 20;
 pub(in crate::service) struct Usage {
     by_second: BTreeMap<u64, usize>,
     bytes: usize,
+    /// That of the table.
+    pub(super) postponed_ms: u64,
 }
 
 impl Usage {
@@ -38,7 +40,8 @@ impl Usage {
     }
 
     pub(in crate::service) fn bytes_at(&self, time_ms: u64) -> usize {
-        self.bytes - self.by_second.range(..time_ms / 1_000).map(|(_, bytes)| bytes).sum::<usize>()
+        let second = time_ms.saturating_sub(self.postponed_ms) / 1_000;
+        self.bytes - self.by_second.range(..second).map(|(_, bytes)| bytes).sum::<usize>()
     }
 }
 

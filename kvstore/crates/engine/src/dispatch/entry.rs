@@ -5,9 +5,9 @@ use paxos::MachineError;
 
 use super::{dispatcher::Dispatcher, import, memory, registry};
 use crate::exec::{Context, Dispatch, EventBuffer, LookupCounters, cost};
-use crate::spec::{ClusterVersion, CommandError, Opcode, codec, finish_reply, invalid};
-use crate::store::Store;
-use crate::types::changes;
+use crate::spec::{ClusterVersion, CommandError, Header, Opcode, codec, finish_reply, invalid};
+use crate::store::{Lag, Store};
+use crate::types::{HashMut, changes};
 
 /// Applies one log entry and writes its reply to the empty buffer `reply`. Returns the cost units used.
 ///
@@ -33,6 +33,9 @@ pub(crate) fn apply_entry(
         return Ok(0);
     };
     let operation = registry::by_opcode(code).ok_or_else(|| MachineError(unknown_opcode(code)))?;
+    if store.lag.is_some() {
+        keep_new_ttls(store, header.time);
+    }
     store.advance(header.time);
     if let Err(error) = import::admit(store, operation, &operands) {
         finish_reply(Err(error), reply);
@@ -61,6 +64,19 @@ pub(crate) fn apply_entry(
     Ok(budget - ctx.budget())
 }
 
+/// If an entry with this timestamp steps the clock to the date, the keys that were written during the lag move along.
+#[cold]
+fn keep_new_ttls(store: &mut Store, timestamp: Option<u64>) {
+    let Some((lag, by)) = store.lag.zip(timestamp.and_then(|timestamp| store.step_at(timestamp))) else {
+        return;
+    };
+    let clock = store.clock();
+    for (_, keyspace) in store.databases_mut() {
+        keyspace.postpone(lag, by, |tables| HashMut { tables, clock }.postpone(by));
+    }
+    store.lag = Some(Lag { since: store.revision() + 1, ..lag });
+}
+
 /// Answers a query in the empty buffer `reply`. Returns the cost units used. `seed` drives random choices,
 /// which need not match between replicas.
 #[inline]
@@ -76,7 +92,10 @@ pub(crate) fn answer_query(
     let outcome =
         codec::decode_with_header(query).map_err(CommandError::from).and_then(|(header, code, operands)| {
             let operation = registry::by_opcode(code).ok_or_else(|| invalid(unknown_opcode(code)))?;
-            let mut ctx = Context::for_query(store, header, seed).recording(events);
+            let header = Header { time: header.time.map(|time| store.before_step(time)), ..header };
+            let later = header.time.and_then(|time| store.without_overdue_keys(time).map(Box::new));
+            let mut ctx =
+                Context::for_query(later.as_deref().unwrap_or(store), header, seed).recording(events);
             let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
             lookups.add(&ctx.lookups);
             used = ctx.limits().cost_units - ctx.budget();

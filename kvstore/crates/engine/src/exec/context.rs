@@ -253,7 +253,7 @@ impl<'a> Context<'a> {
 
     /// The date of a time on the group's clock.
     pub(crate) fn date_of(&self, time: u64) -> u64 {
-        time.saturating_sub(self.store().clock_lead)
+        time.saturating_add_signed(-self.store().clock_offset())
     }
 
     /// Whether a command that sets this expiry time must delete the key or field instead.

@@ -23,6 +23,7 @@
 //! | changes (cluster version 5, if ever configured) | `settings-revision epoch`, then, if the stream is on, `patterns max-memory max-value revision key kind value` |
 //! | placement (cluster version 5, if ever sharded) | the placement map, as a string |
 //! | clock lead (cluster version 7, unless it is 0) | `milliseconds` |
+//! | clock lag (cluster version 8, unless it is 0) | `milliseconds since-revision` |
 //! | end | nothing |
 //!
 //! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
@@ -40,7 +41,7 @@ use paxos::{SnapshotSource, placement::Map};
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
-    ChangeSettings, ChangeStream, Changes, Functions, Import, Keyspace, Kind, Loader, MemoryLimit,
+    ChangeSettings, ChangeStream, Changes, Functions, Import, Keyspace, Kind, Lag, Loader, MemoryLimit,
     NodeAddresses, Pins, Record, Store, StringBuf, StringRef, Tables, Users,
     tier::{Disk, StubReader, StubWriter, catch_disk_errors},
 };
@@ -82,6 +83,8 @@ const CHANGES: u64 = 18;
 const PLACEMENT: u64 = 19;
 
 const CLOCK_LEAD: u64 = 20;
+
+const CLOCK_LAG: u64 = 21;
 
 /// Takes the place of the [`Kind`] for a string that is written in pieces.
 const SPARSE_STRING: u64 = 128;
@@ -165,6 +168,11 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
         if store.clock_lead > 0 {
             out.section(CLOCK_LEAD, 1)?;
             out.number(store.clock_lead)?;
+        }
+        if let Some(Lag { millis, since }) = store.lag {
+            out.section(CLOCK_LAG, 1)?;
+            out.number(millis)?;
+            out.number(since)?;
         }
         out.section(END, 0)?;
     }
@@ -325,6 +333,7 @@ fn read_sections(
             FUNCTIONS => store.functions = read_functions(from, count)?,
             CHANGES => store.changes = read_changes(from, count)?,
             CLOCK_LEAD => store.clock_lead = from.take_u64()?,
+            CLOCK_LAG => store.lag = Some(Lag { millis: from.take_u64()?, since: from.take_u64()? }),
             PLACEMENT => {
                 store.placement =
                     Some(Map::from_bytes(&from.take_string()?).map_err(|why| invalid(&why))?.into());

@@ -148,6 +148,15 @@ impl Machine {
         &self.store
     }
 
+    /// Runs `read` on the state as a query with this timestamp sees it.
+    #[doc(hidden)]
+    pub fn read_at<T>(&self, timestamp: Option<u64>, read: impl FnOnce(&Self) -> T) -> T {
+        match timestamp.and_then(|time| self.store.without_overdue_keys(self.store.before_step(time))) {
+            Some(store) => read(&Self::with_store(store, self.applied)),
+            None => read(self),
+        }
+    }
+
     /// Read access to a database. `now` is the current time in Unix milliseconds, for reporting TTLs.
     pub const fn database(&self, number: u8, now: Option<u64>) -> Database<'_> {
         Database { store: &self.store, header: Header { time: now, database: number, client: None } }
@@ -308,7 +317,10 @@ impl StateMachine for Machine {
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
+        let takes_step =
+            || codec::header(command).time.is_some_and(|time| self.store.step_at(time).is_some());
         let may_be_slow = is_slow(command)
+            || self.store.lag.is_some() && takes_step()
             || self.is_cache_full()
             || self.store.has_unloaded_values() && residency::entry_may_miss(&self.store, command);
         self.is_declared_fast.set(!may_be_slow);

@@ -211,10 +211,13 @@ const V6: Behavior = Behavior {
 const V7: Behavior =
     Behavior { orders_releases: true, copies_whole_streams: true, expires_idempotent_ids: true, ..V6 };
 
+/// It only adds an operation.
+const V8: Behavior = V7;
+
 impl Behavior {
     #[inline]
     pub(crate) const fn at(version: ClusterVersion) -> &'static Self {
-        static ROWS: [Behavior; ClusterVersion::NEWEST.0 as usize] = [V1, V2, V3, V4, V5, V6, V7];
+        static ROWS: [Behavior; ClusterVersion::NEWEST.0 as usize] = [V1, V2, V3, V4, V5, V6, V7, V8];
         // A group halts at an entry that raises it to an unknown version.
         let row = version.0.saturating_sub(1) as usize;
         &ROWS[if row < ROWS.len() { row } else { ROWS.len() - 1 }]

@@ -186,6 +186,24 @@ pub fn header(bytes: &[u8]) -> Header {
     parts(bytes).map(|(header, ..)| header).unwrap_or_default()
 }
 
+/// Overwrites the timestamp of a command. Returns false if it has none.
+#[doc(hidden)]
+pub fn replace_time(command: &mut [u8], time: u64) -> bool {
+    match command {
+        [FORMAT_WITH_HEADER, flags, rest @ ..] if *flags & HAS_TIME != 0 => {
+            rest.first_chunk_mut().map(|old| *old = time.to_le_bytes()).is_some()
+        }
+        _ => false,
+    }
+}
+
+/// A copy of a command with this timestamp, after `front_bytes` zeros. `None` if it is malformed.
+#[doc(hidden)]
+pub fn with_time(command: &[u8], front_bytes: usize, time: u64) -> Option<BytesMut> {
+    let (header, code, operands) = decode_with_header(command).ok()?;
+    Some(encoded_with(Header { time: Some(time), ..header }, front_bytes, code, operands))
+}
+
 /// The opcode and the operands of a command. Fails if an operand is truncated.
 pub fn decode(bytes: &[u8]) -> Result<(Opcode, Operands<'_>), Malformed> {
     decode_with_header(bytes).map(|(_, code, operands)| (code, operands))

@@ -32,8 +32,11 @@ impl ClusterVersion {
     /// Absolute expiry times are converted while the group's clock is ahead of the date. Streams keep the order of
     /// `XNACK`, are copied whole, and free expired idempotent IDs.
     pub const V7: Self = Self(7);
+    /// While the group's clock is behind the date, absolute expiry times are converted, and a key that is written keeps its TTL
+    /// through the step.
+    pub const V8: Self = Self(8);
     /// The newest version that this release knows.
-    pub const NEWEST: Self = Self::V7;
+    pub const NEWEST: Self = Self::V8;
 
     /// The error with which a node halts if its group reaches this version and the node does not know it.
     pub(crate) fn unsupported(self) -> MachineError {

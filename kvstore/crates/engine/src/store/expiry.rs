@@ -8,12 +8,12 @@ use super::{
 /// The next expiry time of each key that has one, ordered by time and then by key. It is derived from the
 /// records, and no command's reply depends on it.
 #[derive(Debug, Default)]
-pub(super) struct ExpiryIndex(Table);
+pub(super) struct ExpiryIndex(Table, Option<u64>);
 
-/// A clone is empty: a cloned keyspace is only read, so it needs no index.
+/// A cloned keyspace is only read, so it keeps nothing but the earliest expiry time.
 impl Clone for ExpiryIndex {
     fn clone(&self) -> Self {
-        Self::default()
+        Self(Table::default(), self.first().or(self.1))
     }
 }
 
@@ -53,6 +53,15 @@ impl ExpiryIndex {
     /// The earliest expiry time.
     pub(super) fn first(&self) -> Option<u64> {
         self.0.rows(&Pins::default()).at(0).map(|row| split(row).0)
+    }
+
+    /// Also works on a clone.
+    pub(super) fn has_any_until(&self, time: u64) -> bool {
+        self.first().or(self.1).is_some_and(|first| first <= time)
+    }
+
+    pub(super) fn keys<'a>(&'a self, pins: &'a Pins) -> impl Iterator<Item = &'a [u8]> {
+        self.0.rows(pins).iter().map(|row| split(row).1)
     }
 
     /// Removes and returns up to `max` keys that are due at `clock`, earliest first.

@@ -16,6 +16,7 @@ pub(crate) mod functions;
 mod import;
 pub(crate) mod keyspace;
 pub(crate) mod kind;
+pub(crate) mod lag;
 mod memory;
 mod prefetch;
 pub(crate) mod record;
@@ -44,6 +45,7 @@ pub(crate) use self::{
     import::Import,
     keyspace::{Keyspace, Loader, Previous},
     kind::Kind,
+    lag::Lag,
     memory::{Evictable, MemoryLimit},
     prefetch::PREFETCH_BATCH,
     record::{FIELD_EXPIRY_TABLE, MESSAGE_EXPIRY_PREFIX, MESSAGE_EXPIRY_TABLE, POSITION_BITS, Record},

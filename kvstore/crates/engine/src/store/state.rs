@@ -14,6 +14,7 @@ use super::{
     functions::Functions,
     import::Import,
     keyspace::{Keyspace, Mark, Previous},
+    lag::Lag,
     memory::MemoryLimit,
     record::Record,
     scripts::Scripts,
@@ -23,6 +24,9 @@ use super::{
     users::Users,
 };
 use crate::spec::{Behavior, ClusterVersion, CommandError, Outcome, Shards};
+
+/// How long after its expiry time a key may still be visible, if no log entry has advanced the clock.
+pub const MAX_OVERDUE_MS: u64 = 500;
 
 /// The addresses that a node has announced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,6 +83,7 @@ pub struct Store {
     pub(crate) shards: Shards,
     import: Option<Import>,
     pub(crate) clock_lead: u64,
+    pub(crate) lag: Option<Lag>,
     pub(crate) memory: Option<MemoryLimit>,
     pub(crate) changes: Changes,
     /// Only the first group of a cluster that is or was sharded has one.
@@ -166,12 +171,13 @@ impl Store {
         &self.settings
     }
 
-    /// Exchanges all keys with `other`, and nothing else. Keys are valid only in a store of their own group and
+    /// Exchanges all keys with `other`, and the lag to which their expiry times belong. Keys are valid only in a store of their own group and
     /// cluster version, whose clock and revision are at least those of the store that they came from.
     #[doc(hidden)]
     pub fn swap_keys(&mut self, other: &mut Self) {
         mem::swap(&mut self.space, &mut other.space);
         mem::swap(&mut self.others, &mut other.others);
+        mem::swap(&mut self.lag, &mut other.lag);
         let clock = self.clock();
         let revision = self.revision();
         self.set_clock_and_revision(other.clock(), other.revision());
@@ -234,6 +240,47 @@ impl Store {
     #[doc(hidden)]
     pub const fn clock_lead(&self) -> u64 {
         self.clock_lead
+    }
+
+    /// Like [`clock_lead`](Self::clock_lead), but negative if the clock is behind the date.
+    #[doc(hidden)]
+    pub fn clock_offset(&self) -> i64 {
+        let signed = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
+        signed(self.clock_lead) - self.lag.map_or(0, |lag| signed(lag.millis))
+    }
+
+    pub(crate) fn set_clock_offset(&mut self, offset: i64) {
+        let since = self.lag.map_or(self.revision(), |lag| lag.since);
+        self.clock_lead = offset.try_into().unwrap_or(0);
+        self.lag = (offset < 0).then_some(Lag { millis: offset.unsigned_abs(), since });
+    }
+
+    /// How much later than their stored times a record and its fields will expire, once the clock has stepped to the date.
+    #[doc(hidden)]
+    pub fn postponement(&self) -> impl Fn(&Record) -> u64 + use<> {
+        let lag = self.lag;
+        move |record| lag.filter(|lag| lag.spares(record)).map_or(0, |lag| lag.millis)
+    }
+
+    /// The length of the step to the date, if an entry with this timestamp takes it.
+    pub(crate) fn step_at(&self, timestamp: u64) -> Option<u64> {
+        self.lag?.step(timestamp.saturating_sub(self.now()))
+    }
+
+    /// A timestamp for a read, which cannot take a step.
+    pub(crate) fn before_step(&self, timestamp: u64) -> u64 {
+        self.step_at(timestamp).map_or(timestamp, |step| timestamp.saturating_sub(step))
+    }
+
+    /// A copy for a read at `timestamp`, if keys are visible that should long have expired by then.
+    pub(crate) fn without_overdue_keys(&self, timestamp: u64) -> Option<Self> {
+        let clock = timestamp.saturating_sub(MAX_OVERDUE_MS);
+        let is_due = |(_, keyspace): (_, &Keyspace)| keyspace.expiry_index().has_any_until(clock);
+        (clock > self.clock() && self.import.is_none() && self.databases().any(is_due)).then(|| {
+            let mut copy = self.clone();
+            copy.set_clock_and_revision(clock, self.revision());
+            copy
+        })
     }
 
     /// The current millisecond according to the clock.
@@ -323,7 +370,7 @@ impl Store {
         iter::once((0, &self.space)).chain(self.others.iter().map(|(number, other)| (*number, other)))
     }
 
-    fn databases_mut(&mut self) -> impl Iterator<Item = (u8, &mut Keyspace)> {
+    pub(crate) fn databases_mut(&mut self) -> impl Iterator<Item = (u8, &mut Keyspace)> {
         iter::once((0, &mut self.space)).chain(self.others.iter_mut().map(|(number, other)| (*number, other)))
     }
 
@@ -454,7 +501,8 @@ impl Store {
         let rest = rest.wrapping_add(self.settings.digest()).wrapping_add(self.functions.digest());
         let rest = rest
             .wrapping_add(self.import.map_or(0, Import::digest))
-            .wrapping_add(self.clock_lead.rotate_left(32));
+            .wrapping_add(self.clock_lead.rotate_left(32))
+            .wrapping_add(self.lag.map_or(0, |lag| mix(mix(lag.millis) ^ lag.since)));
         let rest =
             rest.wrapping_add(self.memory.map_or(0, MemoryLimit::digest)).wrapping_add(self.changes.digest());
         let rest =

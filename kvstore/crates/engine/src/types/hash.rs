@@ -204,6 +204,19 @@ impl HashMut<'_> {
         removed
     }
 
+    /// Makes the live fields that have a TTL expire `by` milliseconds later.
+    pub(crate) fn postpone(&mut self, by: u64) {
+        let split = |row: Row<'_>| {
+            row.key.split_first_chunk().map(|(at, name)| (u64::from_be_bytes(*at), name.to_vec()))
+        };
+        let index = self.tables.view().table(FIELD_EXPIRY_TABLE);
+        let fields: Vec<_> =
+            index.scan(0..index.len(), split).flatten().filter(|(at, _)| *at > self.clock).collect();
+        for (expires_at, name) in fields {
+            self.set_expiry(&name, Some(expires_at.saturating_add(by)));
+        }
+    }
+
     /// Looks up a field, even if it has expired.
     fn stored_field<'a>(&'a self, name: &'a [u8]) -> Option<Field<'a>> {
         Dictionary::of(self.tables.view()).get(name).map(|value| Field::of(Row { key: name, value }))

@@ -84,6 +84,7 @@ impl Request {
                 }
                 join_all(each.map(dismiss)).await.into_iter().collect::<Result<_, _>>()?
             }
+            Action::StepTime => vec![step_time(local)?],
             Action::Skip { slot, command } => {
                 let outcome = poison::skip(only()?, Slot(*slot), command.as_deref(), self.force).await;
                 let not_stuck =
@@ -113,6 +114,14 @@ async fn dismiss(group: &Group) -> Result<Outcome, String> {
     let changed =
         group.dismiss_replaced_state().await.map_err(|why| format!("group {}: {why}", group.id()))?;
     Ok(Outcome { group: group.id().0, ok: true, changed: Some(changed), ..Outcome::default() })
+}
+
+fn step_time(local: &Context<'_>) -> Result<Outcome, RequestError> {
+    let step = local.consensus.upgrade().and_then(|node| node.clock().step_to_date()).ok_or_else(|| {
+        RequestError::Unavailable("this node lacks the clocks of a majority; start the other nodes".into())
+    })?;
+    let group = local.groups.first().map_or(0, |group| group.id().0);
+    Ok(Outcome { group, ok: true, changed: Some(!step.is_zero()), ..Outcome::default() })
 }
 
 fn check_goal(node: NodeId, goal: &Goal) -> Result<(), &'static str> {

@@ -52,6 +52,8 @@ pub enum Action {
     Adopt { donor: NodeId },
     /// Ends the reports of replaced states on `node`, which must be the one that gets the request.
     Dismiss { node: NodeId },
+    /// Steps cluster time to the clocks of most nodes, if it is behind them.
+    StepTime,
 }
 
 /// A change of the placement. Absent fields stay as they are.

@@ -43,6 +43,8 @@ pub(crate) enum MemberCommand {
         #[command(flatten)]
         options: GroupOptions,
     },
+    /// Step cluster time forward to the clocks of most nodes. This cannot be undone, so check the clocks first
+    StepTime(ClientOptions),
     /// Add a node as a learner, which replicates but does not vote
     Add {
         /// The node's id and peer address: 4=host:port
@@ -187,7 +189,7 @@ pub(crate) struct ChangeOptions {
 pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) -> Result {
     use MemberCommand::{
         Add, Adopt, Demote, Diff, Dismiss, Drain, List, Maintenance, Priority, Promote, Remove, Replace,
-        Shrink, Update,
+        Shrink, StepTime, Update,
     };
     let client =
         |options: &ChangeOptions| Client { force: options.force, ..options.groups.client(protocol.clone()) };
@@ -204,6 +206,7 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
             return divergence::dismiss(&options.client(protocol), paxos::NodeId(*id), options.client.output)
                 .await;
         }
+        StepTime(options) => return step_time(options, protocol).await,
         Drain { id, wait, cancel, catch_up, client: options } => {
             let client = options.client(protocol);
             let mut report = client.set_draining(*id, !cancel).await?;
@@ -242,6 +245,21 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
         }
     };
     options.groups.show(&outcomes, changes)
+}
+
+async fn step_time(options: &ClientOptions, protocol: Arc<dyn Protocol>) -> Result {
+    let outcomes: Vec<Outcome> = options.client(protocol).execute(Action::StepTime).await?;
+    let has_stepped = outcomes.iter().any(|outcome| outcome.changed == Some(true));
+    match options.output {
+        OutputFormat::Json => print_json(&serde_json::json!({"stepped": has_stepped})),
+        OutputFormat::Table if has_stepped => {
+            print_line!("Cluster time has stepped to the clocks of most nodes.");
+        }
+        OutputFormat::Table => {
+            print_line!("Cluster time is not behind the clocks of most nodes, so nothing has changed.");
+        }
+    }
+    exit_status(&outcomes)
 }
 
 async fn maintain(

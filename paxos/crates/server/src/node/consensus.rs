@@ -94,6 +94,15 @@ pub(super) async fn spawn(
         let prober = prober.clone();
         async move { find_peers(&prober, &seeds, owner).await }
     });
+    let builder = match platform.simulated_monotonic_clock() {
+        Some(origin) => {
+            let platform = platform.clone();
+            builder.distort_monotonic_clock(move |real| {
+                platform.simulated_monotonic_clock().map_or(real, |now| now.saturating_sub(origin))
+            })
+        }
+        None => builder,
+    };
     let builder = builder.strict_bootstrap().wall_clock(move || platform.wall_clock());
     let builder = if setup.is_witness { builder.witness() } else { builder };
     let node = builder.snapshots(stores.snapshots).throttle_snapshots_only_under_load().spawn().await;

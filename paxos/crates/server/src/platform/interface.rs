@@ -55,6 +55,11 @@ pub trait Platform: Debug + Send + Sync + RefUnwindSafe {
         self.wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default()
     }
 
+    /// A simulated monotonic clock for heartbeats and cluster time. Its origin does not matter.
+    fn simulated_monotonic_clock(&self) -> Option<Duration> {
+        None
+    }
+
     /// Runs a job that may block, outside the event loop.
     fn offload(&self, job: Box<dyn FnOnce() + Send>) -> JoinHandle<()>;
 

@@ -113,12 +113,13 @@ fn a_service_in_memory_is_restored_from_an_archive_and_from_a_backup_at_a_url() 
     let backup = format!("file://{}", cluster.path("saved").display());
     let lock = |cluster: &Cluster, path| cluster.curl(&cluster.listen(2), path, &["-X", "PUT"]);
     assert_eq!(lock(&cluster, "/printer/a"), "1 200");
-    let printer = cluster.get(1, "/printer");
     cluster.admin(&format!("backup save {backup}"));
     assert_eq!(lock(&cluster, "/scanner/a"), "2 200");
     for flags in [before(&cluster, &url, "scanner"), format!("--restore {backup}")] {
         cluster.bootstrap(&flags);
-        assert_eq!([cluster.get(3, "/printer"), lock(&cluster, "/scanner/b")], [&printer, "2 200"]);
+        let printer = cluster.get(3, "/printer");
+        assert!(printer.starts_with(r#"{"owner":"a","token":1,"#), "{printer}");
+        assert_eq!(lock(&cluster, "/scanner/b"), "2 200");
     }
 }
 

@@ -1,3 +1,4 @@
+mod interruptions;
 mod table;
 mod world;
 
@@ -7,11 +8,15 @@ use paxos_testkit::search;
 
 use self::world::{HOUR, World, YEARS};
 use super::{
-    Alarm, Micros,
+    Alarm, Micros, Received,
+    date::{CONFIRMATION, GRACE_PERIOD},
     evidence::SECOND,
-    rule::{CONFIRMATION, GRACE_PERIOD},
 };
-use crate::{types::NodeId, wire::time::Report};
+use crate::{
+    peers::{Beat, Echo},
+    types::{Incarnation, NodeId, Time},
+    wire::time::Report,
+};
 
 fn started(errors: &[Micros]) -> World {
     let mut world = World::new(errors);
@@ -50,6 +55,19 @@ fn a_confirmed_time_follows_a_jump_of_years_only_after_all_nodes_have_stopped() 
     (0..3).for_each(|node| world.restart(node));
     world.run(5 * SECOND);
     assert_eq!(error_of(&mut world, 0), YEARS / SECOND);
+}
+
+#[test]
+fn an_operator_steps_a_confirmed_time_on_any_node_but_never_back() {
+    let mut world = started(&[0; 3]);
+    world.run(CONFIRMATION);
+    for (error, step) in [(16 * HOUR, 16 * HOUR), (0, 0)] {
+        world.errors.fill(error);
+        world.run(5 * SECOND);
+        assert_eq!(world.process(1).clock.step_to_date(), Some(step));
+        world.run(2 * SECOND);
+        assert_eq!([0, 1, 2].map(|node| error_of(&mut world, node)), [16 * 3_600; 3]);
+    }
 }
 
 #[test]
@@ -100,8 +118,16 @@ fn a_suspended_machine_catches_up_without_moving_the_others() {
 #[test]
 fn no_report_causes_an_overflow() {
     let mut world = started(&[0; 3]);
-    let report = Report { time: Some(u64::MAX), stepped_to: u64::MAX, is_confirmed: true };
-    world.process(0).clock.receive(NodeId(1), report, Duration::MAX, 0);
+    let report = Report { time: Some(u64::MAX), is_verified: true, stepped_to: u64::MAX, is_confirmed: true };
+    let process = world.process(0);
+    let incarnation = Incarnation(process.booted as u64);
+    let beat = Beat {
+        incarnation,
+        sent_micros: 0,
+        echo: Some(Echo { incarnation, sent_micros: 0, held_micros: 0 }),
+    };
+    let report = Received::new(report, beat, &process.peers, Time::at(Duration::MAX)).unwrap();
+    process.clock.receive(NodeId(1), report);
     world.synchronize(0);
     world.run(SECOND);
     assert!(world.time(0).is_some());
@@ -118,6 +144,7 @@ fn worst_error(has_wrong_clock: bool) -> (Micros, u64) {
             1..10 => fastrand::i64(1..20_000),
             _ => fastrand::i64(1..200),
         };
+        let mut stamps = 0;
         for _ in 0..3_000 {
             let node = fastrand::usize(..3);
             match fastrand::u8(..100) {
@@ -127,11 +154,13 @@ fn worst_error(has_wrong_clock: bool) -> (Micros, u64) {
                 60..80 => world.synchronize(node),
                 _ => {
                     let asked = world.now;
-                    let time = world.time(node).unwrap();
+                    let Some(time) = world.timestamp(node) else { continue };
+                    stamps += 1;
                     worst = worst.max(((asked - time).max(time - world.now), seed));
                 }
             }
         }
+        assert!(stamps > 100, "seed {seed} has only {stamps} timestamps");
     }
     worst
 }

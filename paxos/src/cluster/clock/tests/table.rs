@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, println, vec};
 
 use super::world::{HOUR, TICK, World, YEARS};
-use crate::cluster::clock::{Alarm, Micros, TOLERANCE, evidence::SECOND, rule::GRACE_PERIOD};
+use crate::cluster::clock::{Alarm, Micros, TOLERANCE, date::GRACE_PERIOD, evidence::SECOND};
 
 /// Heartbeats carry whole milliseconds, and their bounds widen with age.
 const PRECISION: Micros = 10_000;
@@ -104,7 +104,7 @@ fn serve(world: &mut World, time: Micros) -> usize {
         world
             .nodes()
             .into_iter()
-            .filter_map(|node| Some((node, (world.time(node)?, world.running[&node].clock.skipped()))))
+            .filter_map(|node| Some((node, (world.time(node)?, world.running[&node].skipped))))
             .collect()
     };
     let first = read(world);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    cluster::clock::{Clock, Micros, Reading, Sample, duration, evidence::SECOND},
+    cluster::clock::{Clock, Micros, Reading, Received, Surroundings, duration, evidence::SECOND},
     peers::{Announcement, Beat, Peers},
     types::{Incarnation, NodeId, Time},
     wire::time::Report,
@@ -19,8 +19,12 @@ pub(super) const TICK: Micros = SECOND / 2;
 
 pub(super) struct Process {
     pub(super) booted: Micros,
+    /// The system's count of its sleep since the last heartbeat.
+    pub(super) suspended: Micros,
+    /// The sum of its steps.
+    pub(super) skipped: Micros,
     pub(super) clock: Clock,
-    peers: Peers,
+    pub(super) peers: Peers,
     inbox: VecDeque<(NodeId, Beat, Announcement, Report)>,
 }
 
@@ -60,7 +64,14 @@ impl World {
         peers.watch(self.voters().into_iter().filter(|peer| peer.0 != node as u64), Time::default());
         self.running.insert(
             node,
-            Process { booted: self.now, clock: Clock::default(), peers, inbox: VecDeque::new() },
+            Process {
+                booted: self.now,
+                suspended: 0,
+                skipped: 0,
+                clock: Clock::new(duration(TICK)),
+                peers,
+                inbox: VecDeque::new(),
+            },
         );
     }
 
@@ -88,6 +99,11 @@ impl World {
         self.running[&node].clock.now(reading)
     }
 
+    pub(super) fn timestamp(&mut self, node: usize) -> Option<Micros> {
+        let reading = self.reading(node);
+        self.running[&node].clock.timestamp(reading)
+    }
+
     pub(super) fn send(&mut self, node: usize) {
         let now = Time::at(duration(self.monotonic(node)));
         self.process(node).peers.tick(now);
@@ -109,8 +125,8 @@ impl World {
         let (from, beat, announcement, report) = inbox.pop_front()?;
         peers.heard(from, beat, now);
         peers.announced(from, beat, Some(announcement), now);
-        if let Some(round_trip) = peers.round_trip(beat, now) {
-            clock.receive(from, report, round_trip, at);
+        if let Some(report) = Received::new(report, beat, peers, now) {
+            clock.receive(from, report);
         }
         Some(())
     }
@@ -119,9 +135,20 @@ impl World {
         let reading = self.reading(node);
         let groups = BTreeSet::from([self.voters()]);
         let logged = if self.witness == Some(node) { 0 } else { self.logged };
-        let Process { peers, clock, .. } = self.process(node);
+        let Process { peers, clock, suspended, skipped, .. } = self.process(node);
+        let before = clock.now(reading);
+        let stepped_to = clock.gap().stepped_to;
+        let suspended = std::mem::take(suspended);
         clock.note_logged(logged);
-        clock.synchronize(&Sample::new(NodeId(node as u64), reading, peers, &groups));
+        clock.synchronize(
+            reading,
+            &Surroundings { own: NodeId(node as u64), peers, groups: &groups, suspended },
+        );
+        if let Some((before, after)) =
+            before.zip(clock.now(reading)).filter(|_| clock.gap().stepped_to > stepped_to)
+        {
+            *skipped += (after - before).max(0);
+        }
     }
 
     /// Each node stamps a command in every tick.
@@ -132,7 +159,7 @@ impl World {
             for node in self.nodes() {
                 while self.receive(node).is_some() {}
                 self.synchronize(node);
-                let stamp = self.time(node).filter(|_| self.witness != Some(node));
+                let stamp = self.timestamp(node).filter(|_| self.witness != Some(node));
                 self.logged = self.logged.max(stamp.unwrap_or(0));
             }
         }

@@ -35,10 +35,11 @@ impl TimeUnit {
             Self::Millis | Self::UnixMillis => Some(amount),
         };
         let from = match self {
-            Self::Seconds | Self::Millis => ctx.time()?,
-            Self::UnixSeconds | Self::UnixMillis => ctx.store().clock_lead,
+            Self::Seconds | Self::Millis => ctx.time()?.try_into().unwrap_or(i64::MAX),
+            Self::UnixSeconds | Self::UnixMillis => ctx.store().clock_offset(),
         };
-        Ok(millis.and_then(|millis| millis.checked_add(from.try_into().unwrap_or(i64::MAX))))
+        // A lag must not make a valid time invalid.
+        Ok(millis.and_then(|millis| Some(millis.checked_add(from)?.max(millis.min(1)))))
     }
 
     /// Parses the expiry time of `SET` and similar commands, for which `amount` must be positive.

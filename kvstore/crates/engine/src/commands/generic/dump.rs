@@ -52,7 +52,7 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
             let bytes = part.bytes(&[]);
             ctx.try_charge(cost::MEMBER_BYTES, bytes)?;
             ctx.try_charge(cost::ALLOCATED_BYTES, bytes)
-                .map(|()| part.expiring_earlier(ctx.store().clock_lead))
+                .map(|()| part.expiring_earlier(ctx.store().clock_offset()))
         });
         let parts = parts.collect::<Result<_, _>>()?;
         let extras = if ctx.behavior().copies_whole_streams { extras(record) } else { Extras::default() };
@@ -100,7 +100,7 @@ fn restore(
     let (value, extras) = decode_payload(ctx, payload)?;
     let expires_at = match ttl {
         0 => None,
-        unix_millis if is_absolute => Some(unix_millis.saturating_add(ctx.store().clock_lead)),
+        unix_millis if is_absolute => Some(unix_millis.saturating_add_signed(ctx.store().clock_offset())),
         millis => Some(millis.saturating_add(ctx.time()?)),
     };
     if expires_at.is_some_and(|expires_at| ctx.has_passed(expires_at)) {

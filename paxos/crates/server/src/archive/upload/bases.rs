@@ -216,7 +216,7 @@ async fn expire(source: &Source, history: &History, mut listings: watch::Receive
     let mut oldest = None;
     while retention > 0 && !matches!(timeout(EXPIRY_INTERVAL, listings.changed()).await, Ok(Err(_))) {
         let bases = listings.borrow().clone();
-        let now = source.shared.now();
+        let now = source.shared.confirmed_now();
         let delete = move |history: History| {
             let needed = oldest_needed(&history, &bases, now, retention)?;
             if let Some(base) = needed.filter(|_| needed != oldest) {

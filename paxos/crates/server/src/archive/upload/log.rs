@@ -267,7 +267,7 @@ impl Cursor {
             header.digests.insert(slot, digest);
         }
         header.chosen = shared.chosen().await;
-        header.chosen_at = shared.now();
+        header.chosen_at = shared.confirmed_now();
         header.interval = shared.config.interval.as_millis() as u64;
         header.skips = Skips(source.group.skipped());
         header.checks = Some(source.trust.borrow().to_pass_on());

@@ -69,15 +69,25 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Rounded up, because an early time would put a write into a restore that precedes it. No task runs before it is known.
+    /// The time for an entry. An early one would put a write into a restore that precedes it, so it includes a step that is pending.
     pub(super) fn now(&self) -> u64 {
+        let lag = self
+            .clock
+            .lead_ms()
+            .filter(|lead| *lead <= -MAX_SKEW_MS.cast_signed())
+            .map_or(0, i64::unsigned_abs);
+        self.confirmed_now() + lag
+    }
+
+    /// Without a pending step, and rounded up. No task runs before it is known.
+    pub(super) fn confirmed_now(&self) -> u64 {
         self.clock.calendar_ms().unwrap_or_default() + 1
     }
 
     /// When a command was proposed, unless its timestamp is no date.
     pub(super) fn date_of(&self, command: &ApplyCommand) -> Option<u64> {
         (self.time_of)(command).filter(|time| {
-            *time == 0 || self.clock.lead_ms().is_none_or(|lead| lead < MAX_SKEW_MS.cast_signed())
+            *time == 0 || self.clock.lead_ms().is_none_or(|lead| lead.unsigned_abs() < MAX_SKEW_MS)
         })
     }
 
@@ -166,7 +176,11 @@ impl Source {
     pub(super) fn point(&self, slot: Slot) -> Point {
         let known = self.timeline().time_of(slot);
         let point = Point { slot, time: known.unwrap_or_else(|| self.shared.now()) };
-        self.timeline().note(point);
+        if known.is_none() && self.shared.clock.timestamp_ms().is_none() {
+            self.timeline().note_after_pause(point);
+        } else {
+            self.timeline().note(point);
+        }
         point
     }
 
