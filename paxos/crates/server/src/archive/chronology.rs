@@ -60,18 +60,25 @@ impl Anachronism {
                 Err(error) if error.is_loss() => continue,
                 entries => entries?.filter(|entry| entry.slot >= slot && !entry.is_late),
             };
-            let times = entries
-                .map(|entry| (entry.slot, entry.time))
-                .chain(ends(catalog.segments_after(segment.last)));
+            let later = catalog.segments_after(segment.last);
+            let times = entries.map(|entry| (entry.slot, entry.time)).chain(ends(later).take(1));
             return Self::among(catalog.group, times)
+                .or_else(|| Self::listed(history, catalog.group, later))
                 .map_or_else(|| Self::of_upload(history, segment), |found| Ok(Some(found)));
         }
         Ok(None)
     }
 
-    /// What the listing shows.
-    pub(crate) fn listed(catalog: &Catalog) -> Option<Self> {
-        Self::among(catalog.group, ends(&catalog.segments))
+    /// What the listing shows. A segment is named after the moment at which its uploader saw its last entry. After a pause of
+    /// that node, the entry itself has an earlier time, or is marked as late.
+    pub(crate) fn listed(history: &History, group: GroupId, segments: &[Object]) -> Option<Self> {
+        segments.windows(2).find_map(|pair| {
+            let found = Self::among(group, ends(pair))?;
+            let last = history.segment(pair.first()?).ok().and_then(Iterator::last);
+            let was_paused =
+                last.is_some_and(|it| it.is_late || it.time <= found.earlier.saturating_add(TOLERANCE_MS));
+            (!was_paused).then_some(found)
+        })
     }
 
     fn among(group: GroupId, mut times: impl Iterator<Item = (Slot, u64)>) -> Option<Self> {

@@ -176,11 +176,7 @@ impl Source {
     pub(super) fn point(&self, slot: Slot) -> Point {
         let known = self.timeline().time_of(slot);
         let point = Point { slot, time: known.unwrap_or_else(|| self.shared.now()) };
-        if known.is_none() && self.shared.clock.timestamp_ms().is_none() {
-            self.timeline().note_after_pause(point);
-        } else {
-            self.timeline().note(point);
-        }
+        self.timeline().note(point);
         point
     }
 

@@ -89,27 +89,12 @@ impl Timeline {
         self.recent.push_back(point);
     }
 
-    /// The new slots may have been applied before the pause, and be uploaded before the node finds that it
-    /// [fell behind](Self::fell_behind).
-    pub(super) fn note_after_pause(&mut self, point: Point) {
-        let noted = self.recent.back().map_or(Slot::ZERO, |newest| newest.slot);
-        if self.is_prompt && self.late.back().is_none_or(|(_, last)| *last < point.slot) {
-            self.mark_late(noted, point.slot);
-        }
-        self.note(point);
-    }
-
     pub(super) fn caught_up(&mut self, slot: Slot) {
-        let marked = self.late.back().map_or(Slot::ZERO, |(_, last)| *last);
-        self.mark_late(self.prompt_upto, slot.max(marked));
-        self.is_prompt = true;
-    }
-
-    fn mark_late(&mut self, after: Slot, upto: Slot) {
         if self.late.len() == MAX_LATE {
             self.forgotten = self.forgotten.max(self.late.pop_front().unwrap_or_default().1);
         }
-        self.late.push_back((after, upto));
+        self.late.push_back((self.prompt_upto, slot));
+        self.is_prompt = true;
     }
 
     /// The slots after `slot` are late, until the node has [caught up](Self::caught_up) again.

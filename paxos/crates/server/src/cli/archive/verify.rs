@@ -125,7 +125,9 @@ impl Findings {
         if catalog.bases.is_empty() {
             self.errors.push(format!("group {group} has no base"));
         }
-        self.notes.extend(archive::Anachronism::listed(catalog).map(|found| found.to_string()));
+        self.notes.extend(
+            archive::Anachronism::listed(history, group, &catalog.segments).map(|found| found.to_string()),
+        );
         for gap in catalog.gaps() {
             let slots = format!("group {group}: slots {} to {}", gap.first, gap.last);
             if gap.is_recorded {
