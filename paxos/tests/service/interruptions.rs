@@ -54,6 +54,8 @@ impl Interruption {
             Self::Pause(count) => stop(&mut marks, &nodes[..count.min(nodes.len())], true).await,
             Self::Suspension(count) => stop(&mut marks, &nodes[..count.min(nodes.len())], false).await,
             Self::PauseOfAll => {
+                // An idle group keeps its leader through the pause, and a busy one may not.
+                sleep(fastrand::u32(..4) * SECOND).await;
                 advance(20 * SECOND).await;
                 let caller = &cluster.locals(shard)[&nodes[0]];
                 let time =
