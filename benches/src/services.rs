@@ -2,7 +2,7 @@
 
 use std::{
     path::Path,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use paxos::{
@@ -56,6 +56,9 @@ impl<S: TypedStateMachine + Default> Service<S> {
         let mut nodes = Vec::new();
         let mut members = Vec::new();
         let mut servers = Vec::new();
+        // With tokio's clock paused, the system's would seem to jump.
+        let date = SystemTime::now();
+        let began = tokio::time::Instant::now();
         for id in [1, 2, 3].map(NodeId) {
             let owner = Owner { cluster: ClusterId::from_name("service"), node: id };
             let node = if let Some(directory) = directory.map(|all| all.join(id.to_string())) {
@@ -73,6 +76,7 @@ impl<S: TypedStateMachine + Default> Service<S> {
                 Node::builder(Memory::volatile(owner), network.transport(id))
                     .config(config)
                     .snapshots(MemorySnapshots::new())
+                    .wall_clock(move || date + began.elapsed())
                     .spawn()
                     .await
             };

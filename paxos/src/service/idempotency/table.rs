@@ -95,7 +95,7 @@ impl Keys {
             None => Admission::First(self.insert(
                 keyed.key,
                 keyed.digest,
-                time_ms - self.postponed_ms + keyed.retention_ms,
+                (time_ms + keyed.retention_ms).saturating_sub(self.postponed_ms),
             )),
         }
     }
