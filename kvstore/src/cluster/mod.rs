@@ -10,6 +10,7 @@ mod chosen;
 mod clock_offset;
 mod copies;
 mod directory;
+mod exemptions;
 mod expiry;
 mod functions;
 mod load;

@@ -19,7 +19,7 @@ use paxos::{
 };
 use tokio::sync::{Mutex, watch};
 
-use super::timestamps::Exemptions;
+use super::exemptions::Exemptions;
 use super::writer::{Proposal, WriteError, Writer};
 use crate::platform::Platform;
 

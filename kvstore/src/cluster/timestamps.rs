@@ -5,10 +5,7 @@
 //! commands that do not use the time are *exempt* until shortly after that.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -23,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     clock_offset,
+    exemptions::may_be_stale,
     replica::{LOCAL, Replica},
     state::Cluster,
     writer::{Proposal, WriteError},
@@ -32,25 +30,6 @@ use crate::planted::{self, Bug};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A larger write is preceded by a `TICK`, which costs less than a copy with a timestamp.
 const MAX_COPIED_BYTES: usize = 1 << 20;
-
-/// Until when commands need no timestamp, by this machine's wall clock, which a suspension does not stop.
-#[derive(Debug, Default)]
-pub(super) struct Exemptions {
-    current: AtomicU64,
-    /// A stale read says nothing about the keys that the local replica lacks.
-    stale: AtomicU64,
-    is_renewing: AtomicBool,
-}
-
-impl Exemptions {
-    const fn of(&self, read: Read) -> &AtomicU64 {
-        if may_be_stale(read) { &self.stale } else { &self.current }
-    }
-}
-
-const fn may_be_stale(read: Read) -> bool {
-    !matches!(read, Read::Linearizable | Read::Lease)
-}
 
 /// The timestamp of commands that were not exempt.
 #[derive(Clone, Copy, Debug)]

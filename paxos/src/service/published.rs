@@ -16,8 +16,7 @@ use tokio::{
 };
 
 use super::{
-    gate::POLL_INTERVAL, idempotency::Usage, state::State, timer_runs::TimerRuns, versions::Versions,
-    watchers::Watchers,
+    idempotency::Usage, state::State, timer_runs::TimerRuns, versions::Versions, watchers::Watchers,
 };
 use crate::{
     error::ReadError,
@@ -28,6 +27,8 @@ use crate::{
 
 /// How long commands wait for the leader to record a step of cluster time. Release 0.2.4 records none.
 pub(super) const STEP_TIMEOUT_MS: u64 = 5_000;
+/// Before a query that has lacked the time is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Published {
@@ -89,7 +90,7 @@ impl Published {
                 if Instant::now() >= deadline {
                     return Err(ReadError::Expired);
                 }
-                sleep(POLL_INTERVAL).await;
+                sleep(RETRY_DELAY).await;
                 untimed = this.untimed_queries.load(Relaxed);
                 answer = group.query_with_cause(read, query.clone()).await?;
             }
