@@ -41,8 +41,13 @@
 #[cfg(feature = "kv")]
 pub mod kv;
 mod log;
+#[cfg(any(feature = "sql", feature = "verified-redb"))]
+mod page_checksums;
 #[cfg(feature = "sql")]
 pub mod sql;
+#[cfg(feature = "verified-redb")]
+#[doc(hidden)]
+pub mod verified_redb;
 
 #[cfg(feature = "leveldb")]
 pub use self::log::LevelDb;

@@ -10,6 +10,8 @@ mod interface;
 pub mod interpreter;
 mod marker;
 mod persistent;
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+pub(crate) mod row_digests;
 
 pub(crate) use self::comparison::Digests;
 pub use self::{
@@ -18,7 +20,7 @@ pub use self::{
     concurrent::{ParallelReader, ReadView, SnapshotSource},
     error::{MachineError, QueryError},
     interface::StateMachine,
-    persistent::{FileCheck, Persistent, Provenance},
+    persistent::{FileCheck, Persistent, Provenance, Scrub},
 };
 #[cfg(feature = "runtime")]
 pub(crate) use self::{

@@ -70,6 +70,7 @@
 
 mod codec;
 pub(crate) mod context;
+pub(crate) mod fingerprint;
 mod frozen;
 mod group;
 mod profile;
@@ -207,11 +208,6 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
 /// order is ignored, because hash maps and sets have none.
 pub fn digest(value: &impl Serialize) -> Option<u64> {
     codec::digest(value, SHALLOW).ok()
-}
-
-/// Like [`digest`], but order counts where it is part of the value.
-pub(crate) fn ordered_digest(value: &impl Serialize) -> Option<u64> {
-    Some(codec::both_digests(value).ok()?.1)
 }
 
 /// Adapts a [`TypedStateMachine`] to [`StateMachine`].

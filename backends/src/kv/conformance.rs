@@ -1,5 +1,7 @@
 //! The test suite for an engine.
 
+mod damage;
+
 use std::collections::BTreeMap;
 
 use paxos::{
@@ -22,6 +24,10 @@ type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 /// Compares an engine with a map through random commits, scans and restarts, and then puts it through kills and power failures.
 /// `test` is as for [`check_crashes`].
 ///
+/// Unless the engine is [without checksums](EnginePlugin::without_checksums), its files also get flipped bits, lost writes and pages in the
+/// wrong place, which no read may return. Disable the engine's debug assertions for this test, because they may notice damage that
+/// a release build misses.
+///
 /// # Panics
 ///
 /// If the engine breaks its contract.
@@ -37,6 +43,9 @@ pub fn check_engine(test: &str, plugin: &'static EnginePlugin) {
         );
     }
     matches_a_map(plugin).expect("the engine does not fail");
+    if plugin.is_durable && plugin.has_checksums {
+        damage::sweep(plugin).expect("the engine does not fail without damage");
+    }
 }
 
 fn matches_a_map(plugin: &EnginePlugin) -> std::io::Result<()> {

@@ -1,8 +1,10 @@
 //! What a key-value engine implements.
 
-use std::{io, ops::Bound, path::Path};
+use std::{io, mem, ops::Bound, path::Path};
 
 use paxos::plugins::{Plugin, checked_name};
+
+use super::record;
 
 /// An ordered map of bytes. All methods may block.
 ///
@@ -21,6 +23,29 @@ pub trait Engine: Send + Sync {
     /// [raises an alarm](paxos::Persistent::file_check). Without this, the library notices only that all files are gone.
     fn check_files(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    /// One step of the node's scrub, which may run during a commit: verifies a small part of the files, and returns the bytes that it
+    /// has read, or `None` at the end. `position` is empty at first, and belongs to the engine.
+    ///
+    /// By default it scans a view. An engine with a cache should read its files instead.
+    fn scrub(&self, position: &mut Vec<u8>) -> io::Result<Option<u64>> {
+        let start = mem::take(position);
+        let mut bytes = 0;
+        let mut verdict = Ok(());
+        self.view()?.scan(
+            Scan { start: &start, end: &[u8::MAX; 2], is_reverse: false },
+            &mut |key, stored| {
+                verdict = record::unseal(key, stored).map(drop);
+                bytes += (key.len() + stored.len()) as u64;
+                if bytes >= SCRUB_BYTES {
+                    *position = [key, &[0]].concat();
+                }
+                verdict.is_ok() && position.is_empty()
+            },
+        )?;
+        verdict?;
+        Ok((!position.is_empty()).then_some(bytes))
     }
 }
 
@@ -60,7 +85,9 @@ impl<'a> Scan<'a> {
     }
 }
 
+/// The write buffer is committed at this size.
 pub(super) const BATCH_BYTES: usize = 4 << 20;
+pub(super) const SCRUB_BYTES: u64 = 256 << 10;
 
 /// An [`Engine`] by name. Register it in [`Plugins`](paxos::plugins::Plugins), and `--state-engine` selects it.
 #[derive(Clone, Copy, Debug)]
@@ -73,24 +100,17 @@ pub struct EnginePlugin {
     pub open: fn(&Path) -> io::Result<Box<dyn Engine>>,
     pub(super) is_durable: bool,
     pub(super) has_checksums: bool,
-    /// The write buffer is committed at this size.
-    pub(super) batch_bytes: usize,
 }
 
 impl EnginePlugin {
     /// An engine on disk.
     pub const fn new(name: &'static str, open: fn(&Path) -> io::Result<Box<dyn Engine>>) -> Self {
-        Self {
-            name: checked_name(name),
-            open,
-            is_durable: true,
-            has_checksums: true,
-            batch_bytes: BATCH_BYTES,
-        }
+        Self { name: checked_name(name), open, is_durable: true, has_checksums: true }
     }
 
     /// For a B-tree that does not verify the pages that it reads, in which a damaged key would pass for a missing one. The library
-    /// then verifies the entries around each key that is not found, and around each range.
+    /// then verifies the entries around each key that is not found, and around each range. It cannot detect an intact page in the wrong
+    /// place, or an old version of one.
     #[must_use]
     pub const fn without_checksums(self) -> Self {
         Self { has_checksums: false, ..self }

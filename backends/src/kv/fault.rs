@@ -35,6 +35,8 @@ pub(super) enum Kind {
     /// This program cannot read what another one has stored.
     Undecodable,
     Temporary,
+    /// This view has ended because of an earlier fault. A new one may work.
+    Revoked,
     Damage,
 }
 
@@ -49,6 +51,10 @@ pub(super) fn guarded<T>(call: impl FnOnce() -> io::Result<T>) -> Result<T, Faul
     let result = catch_unwind(AssertUnwindSafe(call))
         .map_err(|_| Kind::Damage.because("the key-value engine has panicked"))?;
     result.map_err(|error| {
+        let error = match error.downcast() {
+            Ok(fault) => return fault,
+            Err(error) => error,
+        };
         let is_damage = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
             || directory::is_media_error(&error);
         if is_damage { Kind::Damage } else { Kind::Temporary }
@@ -66,7 +72,7 @@ impl From<Fault> for MachineError {
     fn from(Fault { kind, why }: Fault) -> Self {
         match kind {
             Kind::Refused | Kind::Undecodable => Self(why),
-            Kind::Temporary => Self::unavailable(why),
+            Kind::Temporary | Kind::Revoked => Self::unavailable(why),
             Kind::Damage => Self::damaged(why),
         }
     }
@@ -77,7 +83,7 @@ impl From<Fault> for QueryError {
         match kind {
             Kind::Refused => Self(why),
             Kind::Undecodable => Self::internal(why),
-            Kind::Temporary => Self::unavailable(why),
+            Kind::Temporary | Kind::Revoked => Self::unavailable(why),
             Kind::Damage => Self::damaged(why),
         }
     }

@@ -5,6 +5,7 @@
 //! | `N.ENGINE` | the files of an engine: a generation |
 //! | `N.ENGINE.replaced` | an empty file, from a completed installation until that generation is deleted |
 //! | `N.ENGINE.unused` | a generation that was found in addition to the current one; only an operator deletes it |
+//! | `memory` | an empty file, while the state is in memory instead |
 //! | `incoming` | the next generation, until it is complete |
 //! | `damaged` | the last one that was replaced because of damage, or a link to one that awaits its replacement |
 //!
@@ -28,6 +29,7 @@ use super::{
 };
 
 const INCOMING: &str = "incoming";
+const MEMORY: &str = "memory";
 const DAMAGED: &str = "damaged";
 
 type Opened = (Store, Arc<Generation>);
@@ -56,7 +58,7 @@ struct Survey {
 
 /// An import has rows before it has applied a slot.
 const fn progress(store: &Store) -> (Slot, bool) {
-    (store.header.applied, store.header.digest != 0)
+    (store.header.applied, store.header.sums.digest != 0)
 }
 
 fn is_empty(store: &Store) -> bool {
@@ -110,6 +112,11 @@ impl Generations {
     /// The name of the newest generation's engine, if there is one.
     pub(super) fn stored_engine(&self) -> Option<&str> {
         self.found.last().map(|(_, engine)| engine.as_str())
+    }
+
+    /// Whether the last state was in memory, if there is no generation.
+    pub(super) fn was_in_memory(&self) -> io::Result<bool> {
+        self.root.join(MEMORY).try_exists()
     }
 
     /// Opens the generation that has applied the most. `None` if each one is damaged or lost, which is an error unless
@@ -214,9 +221,11 @@ impl Generations {
     /// Makes a prepared store that has been synced the current one. A crash leaves either of the two current.
     pub(super) fn install(&mut self, (store, incoming): Opened) -> io::Result<Store> {
         if !incoming.engine.is_durable {
-            return Ok(store);
+            directory::private().append(true).create(true).open(self.root.join(MEMORY))?;
+            return directory::sync(&self.root).map(|()| store);
         }
         drop(store);
+        directory::remove(&self.root.join(MEMORY))?;
         let files = self.generation(&format!("{}.{}", self.next, incoming.engine.name), incoming.engine);
         fs::rename(&incoming.path, &files.path)?;
         self.next += 1;

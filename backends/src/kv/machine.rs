@@ -11,9 +11,9 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    ApplyCommand, Chosen, FileCheck, MachineError, ParallelReader, Persistent, Provenance, QueryError,
-    ReadView, Slot, SnapshotSource, StateMachine,
-    comparison::Contents,
+    ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, ProposalId,
+    Provenance, QueryError, ReadView, Scrub, Slot, SnapshotSource, StateMachine,
+    comparison::{Contents, Digests},
     service::KeptReplies,
     typed::{Dispatcher, Service},
 };
@@ -24,10 +24,11 @@ use super::{
     fault::{Fault, Kind},
     generations::Generations,
     layers::Layer,
+    lock::lock,
     record::{self, Header},
     service::{KvService, Outcome},
     snapshot::{self, Frozen},
-    store::{Position, Shared, Store, lock},
+    store::{Position, Shared, Store},
     transaction::Transaction,
     view::View,
 };
@@ -75,10 +76,23 @@ impl<S: KvService> Service for KvMachine<S> {
         let stored = View::of(&self.store.shared).ok()?.read(&key).ok()??;
         Some(stored.slice_ref(record::unseal(&key, &stored).ok()?))
     }
+
+    fn release_replies(&mut self, commands: &[(Slot, ProposalId)]) {
+        if self.engine.is_durable {
+            self.replies.release(commands);
+        }
+    }
 }
 
 impl<S: KvService> KvMachine<S> {
-    pub(super) fn new(store: Store, files: Generations, engine: &'static EnginePlugin) -> Self {
+    pub(super) fn new(mut store: Store, files: Generations, engine: &'static EnginePlugin) -> Self {
+        if store.header.sums.rows.is_none() {
+            tracing::info!("reading the whole state once, because an earlier release has written it");
+            // The store records a failure, and until the next start the replicas compare the stored hashes.
+            if let Ok(sums) = Frozen::of(&store).and_then(|frozen| frozen.sums()) {
+                store.write(Layer::new(), Header { sums, ..store.header });
+            }
+        }
         let reader = Arc::new(Reading(Arc::clone(&store.shared), PhantomData));
         let checked = Arc::new(Mutex::new(Arc::downgrade(&store.shared)));
         Self { store, files, engine, reader, checked, replies: KeptReplies::default() }
@@ -88,7 +102,10 @@ impl<S: KvService> KvMachine<S> {
     fn apply_slot(&mut self, slot: Slot, commands: &[ApplyCommand]) -> Result<Vec<Bytes>, MachineError> {
         loop {
             match self.attempt(slot, commands) {
-                Err(fault) if fault.kind == Kind::Temporary && Arc::strong_count(&self.reader) > 1 => {
+                Err(fault)
+                    if matches!(fault.kind, Kind::Temporary | Kind::Revoked)
+                        && Arc::strong_count(&self.reader) > 1 =>
+                {
                     MachineError::from(fault).report_wait();
                 }
                 result => return result?,
@@ -124,10 +141,15 @@ impl<S: KvService> KvMachine<S> {
             }
             replies.push(reply);
         }
-        self.replies.obsolete().map_or(Ok(()), |slots| transaction.forget_replies(slots))?;
+        transaction.forget_replies(&self.replies)?;
         transaction.commit(&mut self.store, slot);
         self.replies.note_forgotten();
         Ok(Ok(replies))
+    }
+
+    fn digests(&self) -> Digests {
+        let sums = self.store.header.sums;
+        Digests::new(sums.digest).with_rows(sums.rows)
     }
 
     fn replace(&mut self, applied: Slot, from: &mut dyn Read) -> io::Result<()> {
@@ -198,7 +220,11 @@ impl<S: KvService> StateMachine for KvMachine<S> {
     }
 
     fn digest(&self) -> Option<u64> {
-        Some(self.store.header.digest)
+        Some(self.digests().summary())
+    }
+
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        Some(Box::new(self.digests()))
     }
 
     fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
@@ -234,12 +260,29 @@ impl<S: KvService> Persistent for KvMachine<S> {
         Ok(Box::new(Checkpoint(Arc::clone(&self.store.shared), self.store.end())))
     }
 
-    fn file_check(&mut self) -> Option<FileCheck> {
-        let checked = Arc::clone(&self.checked);
-        Some(Box::new(move || {
-            let store = lock(&checked);
-            store.upgrade().map_or(Ok(()), |store| store.check_files())
-        }))
+    fn reopen(&mut self, upto: Slot, _: &mut dyn Read) -> Result<(), MachineError> {
+        self.replies.note_reopened(upto);
+        Ok(())
+    }
+
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
+        Some(Box::new(CurrentFiles(Arc::clone(&self.checked))))
+    }
+}
+
+struct CurrentFiles(Arc<Mutex<Weak<Shared>>>);
+
+impl FileCheck for CurrentFiles {
+    fn check(&self) -> io::Result<()> {
+        let store = lock(&self.0);
+        store.upgrade().map_or(Ok(()), |store| store.check_files())
+    }
+
+    /// A restore ends the pass.
+    fn scrub(&self) -> Scrub {
+        let store = lock(&self.0).clone();
+        let mut position = Vec::new();
+        Box::new(std::iter::from_fn(move || store.upgrade()?.scrub(&mut position)))
     }
 }
 

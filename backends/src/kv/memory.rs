@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     engine::{Engine, EnginePlugin, EngineView, Scan, Visit},
     layers::{Cursor, Layers},
-    store::lock,
+    lock::lock,
 };
 
 /// Keeps the state in memory. The log and snapshots make it durable.

@@ -5,6 +5,7 @@
 //!
 //! Commands change a buffer in memory, which a thread commits to the engine in large batches. The log makes the rest durable.
 
+mod base;
 #[cfg(feature = "testing")]
 mod conformance;
 mod contents;
@@ -17,6 +18,7 @@ mod key;
 mod layers;
 #[cfg(feature = "leveldb")]
 mod leveldb;
+mod lock;
 mod machine;
 mod memory;
 mod record;

@@ -6,6 +6,7 @@ use paxos::{Provenance, Slot, plugins::Plugins, service::Machine, sessions::Sess
 
 use super::{
     engine::EnginePlugin,
+    fault::Kind,
     generations::Generations,
     import::Import,
     machine::KvMachine,
@@ -68,7 +69,10 @@ impl Selection {
 
     fn open_or_convert<S: KvService>(self, directory: &Path) -> io::Result<KvMachine<S>> {
         let mut files = Generations::claim(directory)?;
-        let Some(name) = files.stored_engine() else { return self.create(files, |_| Ok(())) };
+        let Some(name) = files.stored_engine() else {
+            let kept = files.was_in_memory()?.then_some(&super::memory::MEMORY);
+            return Self { engine: self.engine.or(kept), ..self }.create(files, |_| Ok(()));
+        };
         let find = |name: &str| self.find(name).map_err(io::Error::other);
         let newest = find(name)?;
         if !self.engine.unwrap_or(newest).is_durable {
@@ -84,7 +88,19 @@ impl Selection {
             return Ok(KvMachine::new(store, files, engine));
         }
         tracing::info!(from = stored.name, to = engine.name, "converting the state to another engine");
-        self.create(files, move |new| copy(&store, new))
+        let mut incoming = files.prepare(engine)?;
+        match copy(&store, &mut incoming.0) {
+            // The repair installs a peer's state in the new engine.
+            Err(_)
+                if self.has_peers && store.shared.fault().is_some_and(|fault| fault.kind == Kind::Damage) =>
+            {
+                Ok(KvMachine::new(store, files, engine))
+            }
+            copied => {
+                drop(store);
+                Ok(KvMachine::new(copied.and_then(|()| files.install(incoming))?, files, engine))
+            }
+        }
     }
 
     /// Creates the state in an empty directory with [`KvService::import`].

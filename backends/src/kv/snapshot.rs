@@ -19,7 +19,7 @@ use super::{
     fault::{Fault, Kind, guarded},
     key::Key,
     layers::Layer,
-    record::{self, Header},
+    record::{self, Header, Sums},
     store::{CHANGE_BYTES, Position, Store},
     transaction::MAX_VALUE_BYTES,
     view::View,
@@ -35,7 +35,7 @@ pub(super) struct Frozen {
 
 impl Frozen {
     pub(super) fn of(store: &Store) -> Result<Self, Fault> {
-        Ok(Self { view: View::of(&store.shared)?, digest: store.header.digest })
+        Ok(Self { view: View::of(&store.shared)?, digest: store.header.sums.digest })
     }
 
     /// Visits the records of all tables. Their hashes must add up to the digest, or the engine has lost some.
@@ -50,6 +50,12 @@ impl Frozen {
         })?;
         let mismatch = || Kind::Damage.because("the stored values do not match the state's digest");
         Ok(self.view.recorded(|| if rest == 0 { Ok(()) } else { Err(mismatch()) })?)
+    }
+
+    /// Computes them from all rows.
+    pub(super) fn sums(&self) -> Result<Sums, Fault> {
+        let mut sums = Sums::default();
+        self.read(|key, stored| record::parse(&key, &stored).map(|row| sums.add(&key, row))).map(|()| sums)
     }
 
     pub(super) fn read_range<E: From<Fault>>(
@@ -94,7 +100,7 @@ pub(super) fn receive(from: &mut dyn Read, store: &mut Store, header: Header) ->
         return Err(malformed());
     }
     let mut loader = Loader::new(store);
-    let mut digest = 0_u64;
+    let mut sums = Sums::default();
     while let length @ 1.. = u32::from_be_bytes(read_array(from)?) as usize {
         if length > 2 * CHUNK_BYTES + MAX_VALUE_BYTES {
             return Err(malformed());
@@ -105,14 +111,14 @@ pub(super) fn receive(from: &mut dyn Read, store: &mut Store, header: Header) ->
         let mut rest = &*chunk;
         while !rest.is_empty() {
             let (key, stored) = take_entry(&mut rest).ok_or_else(malformed)?;
-            digest = digest.wrapping_add(record::parse(key, stored).map_err(|_| malformed())?.0);
+            sums.add(key, record::parse(key, stored).map_err(|_| malformed())?);
             loader.add(chunk.slice_ref(key), chunk.slice_ref(stored))?;
         }
     }
-    if read_array(from)? != digest.to_be_bytes() {
+    if read_array(from)? != sums.digest.to_be_bytes() {
         return Err(malformed());
     }
-    loader.finish(Header { digest, ..header })
+    loader.finish(Header { sums, ..header })
 }
 
 fn take_entry<'a>(from: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {

@@ -4,7 +4,6 @@
 //! and repeat the commit.
 
 use std::{
-    collections::BTreeMap,
     io, mem,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     thread::{self, JoinHandle},
@@ -12,15 +11,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{Slot, directory};
+use paxos::Slot;
 
 use super::{
-    engine::{BATCH_BYTES, Engine, EngineView, Scan},
-    fault::{Fault, Kind, guarded},
+    base::{Base, Opened},
+    engine::BATCH_BYTES,
+    fault::{Fault, Kind},
     generation::Generation,
-    layers::{Layer, Layers, Source, VisitChange},
-    record::{HEADER, Header},
-    verified::Verified,
+    layers::{Layer, Layers},
+    lock::lock,
+    record::Header,
 };
 
 /// The capacity of the buffer. Writers are throttled once it is a quarter full.
@@ -32,10 +32,6 @@ pub(super) const CHANGE_BYTES: usize = 160;
 const MAX_DELETIONS: usize = 1_024;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Dropping it loses the buffer, as a crash does.
 pub(super) struct Store {
     pub(super) shared: Arc<Shared>,
@@ -46,6 +42,8 @@ pub(super) struct Store {
 pub(super) struct Shared {
     state: Mutex<State>,
     changed: Condvar,
+    /// Held while the files are checked, so that no check outlasts the store.
+    checking: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -55,7 +53,6 @@ struct State {
     /// The batch that is being committed, and the changes after it.
     committing: Layers,
     buffer: Buffer,
-    batch_bytes: usize,
     synced: Position,
     /// Someone waits until this is synced.
     wanted: Position,
@@ -75,58 +72,10 @@ struct Buffer {
 /// The number of a write, and its slot.
 pub(super) type Position = (u64, Slot);
 
-/// The fields are dropped in this order.
-pub(super) struct Base {
-    pub(super) view: Box<dyn EngineView>,
-    opened: Arc<Opened>,
-}
-
-struct Opened {
-    engine: Box<dyn Engine>,
-    files: Arc<Generation>,
-}
-
-impl Opened {
-    fn new(files: &Arc<Generation>) -> Result<Arc<Self>, Fault> {
-        Ok(Arc::new(Self { engine: guarded(|| (files.engine.open)(&files.path))?, files: Arc::clone(files) }))
-    }
-
-    fn base(self: &Arc<Self>) -> Result<Arc<Base>, Fault> {
-        let view = guarded(|| self.engine.view())?;
-        let view = if self.files.engine.has_checksums { view } else { Box::new(Verified(view)) };
-        Ok(Arc::new(Base { view, opened: Arc::clone(self) }))
-    }
-
-    fn commit(self: &Arc<Self>, layers: &Layers) -> Result<Arc<Base>, Fault> {
-        let mut latest = BTreeMap::new();
-        latest.extend(
-            layers.0.iter().flat_map(|layer| layer.iter()).map(|(key, value)| (&**key, value.as_deref())),
-        );
-        if !latest.is_empty() {
-            guarded(|| self.engine.commit(&Vec::from_iter(latest)))?;
-        }
-        self.base()
-    }
-}
-
-impl Base {
-    fn header(&self) -> Result<Header, Fault> {
-        Header::decode(&guarded(|| self.view.get(HEADER))?.unwrap_or_default())
-    }
-}
-
-impl Source for Base {
-    fn changes(&self, scan: Scan<'_>, visit: &mut VisitChange<'_>) -> io::Result<()> {
-        self.view.scan(scan, &mut |key, value| {
-            visit(Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)))
-        })
-    }
-}
-
 impl Store {
     pub(super) fn create(files: Arc<Generation>) -> io::Result<Self> {
         let opened = Opened::new(&files)?;
-        guarded(|| opened.engine.commit(&[(HEADER, Some(&Header::default().encode()))]))?;
+        opened.commit(&Layers(vec![Arc::new(Header::default().encode().into())]))?;
         Self::start(files, opened)
     }
 
@@ -142,11 +91,14 @@ impl Store {
         let state = State {
             base: Some(base),
             synced,
-            batch_bytes: files.engine.batch_bytes,
             buffer: Buffer { end: synced, ..Buffer::default() },
             ..State::default()
         };
-        let shared = Arc::new(Shared { state: Mutex::new(state), changed: Condvar::new() });
+        let shared = Arc::new(Shared {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            checking: Mutex::default(),
+        });
         let worker = Arc::clone(&shared);
         let thread = thread::Builder::new()
             .name("paxos-kv".into())
@@ -159,7 +111,7 @@ impl Store {
 
     /// Makes the changes visible, atomically with the header.
     pub(super) fn write(&mut self, mut changes: Layer, header: Header) {
-        changes.insert(HEADER.into(), Some(header.encode()));
+        changes.extend(header.encode());
         self.header = header;
         let mut state = lock(&self.shared.state);
         for (key, value) in &changes {
@@ -201,6 +153,7 @@ impl Drop for Store {
         lock(&self.shared.state).is_closed = true;
         self.shared.changed.notify_all();
         let _ = self.thread.take().map(JoinHandle::join);
+        let _checking = lock(&self.shared.checking);
         lock(&self.shared.state).base = None;
     }
 }
@@ -208,7 +161,7 @@ impl Drop for Store {
 impl State {
     fn is_commit_due(&self) -> bool {
         self.wanted > self.synced
-            || self.buffer.bytes >= self.batch_bytes
+            || self.buffer.bytes >= BATCH_BYTES
             || self.buffer.deletions >= MAX_DELETIONS
     }
 
@@ -235,13 +188,16 @@ impl Shared {
 
     /// Passes while the engine is closed, which is a fault already.
     pub(super) fn check_files(&self) -> io::Result<()> {
-        let Some(base) = lock(&self.state).base.clone() else { return Ok(()) };
-        let Opened { engine, files } = &*base.opened;
-        if !directory::has_data(&files.path) {
-            let why = format!("the files in {} have been deleted or unmounted", files.path.display());
-            return Err(io::Error::new(io::ErrorKind::NotFound, why));
-        }
-        engine.check_files()
+        let _checking = lock(&self.checking);
+        let base = lock(&self.state).base.clone();
+        base.map_or(Ok(()), |base| base.check_files())
+    }
+
+    /// One step of [`Engine::scrub`](super::Engine::scrub). An error ends the pass.
+    pub(super) fn scrub(&self, position: &mut Vec<u8>) -> Option<u64> {
+        let _checking = lock(&self.checking);
+        let base = lock(&self.state).base.clone();
+        base?.scrub(position).inspect_err(|fault| self.fail(fault)).ok()?
     }
 
     /// Records a failure of the engine.
@@ -317,7 +273,8 @@ impl Shared {
     ) -> Result<Arc<Opened>, Fault> {
         lock(&self.state).base = None;
         thread::sleep(RETRY_INTERVAL);
-        // The views must end first.
+        engine.iter().for_each(|opened| opened.revoke_views());
+        // Another thread may still be dropping a view.
         engine.take_if(|opened| Arc::strong_count(opened) == 1);
         if engine.is_some() {
             return Err(lock(&self.state).obstacle());

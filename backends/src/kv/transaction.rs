@@ -7,14 +7,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{ApplyCommand, Slot, typed::stored};
+use paxos::{ApplyCommand, Slot, service::KeptReplies, typed::stored};
 use serde::{Serialize, de::DeserializeOwned};
-use xxhash_rust::xxh64::xxh64;
 
 use super::{
     fault::{Error, Fault, Kind, guarded},
     key::Key,
-    record::{self, Header},
+    record::{self, Header, Sums},
     store::{CHANGE_BYTES, Store},
     view::{Table, View},
 };
@@ -27,7 +26,7 @@ const MAX_COMMAND_BYTES: usize = 256 << 20;
 #[derive(Debug)]
 pub struct Transaction {
     view: View,
-    digest: u64,
+    sums: Sums,
     /// Of the current command.
     bytes: usize,
 }
@@ -35,7 +34,7 @@ pub struct Transaction {
 impl Transaction {
     pub(super) fn begin(store: &Store) -> Result<Self, Fault> {
         store.throttle()?;
-        Ok(Self { view: View::of(&store.shared)?, digest: store.header.digest, bytes: 0 })
+        Ok(Self { view: View::of(&store.shared)?, sums: store.header.sums, bytes: 0 })
     }
 
     /// Sets the value of `key`.
@@ -45,7 +44,7 @@ impl Transaction {
         key: &K,
         value: &V,
     ) -> Result<(), Fault> {
-        let (key, hash, record) = self.view.recorded(|| {
+        let (key, value, record) = self.view.recorded(|| {
             let key = table.locate(key)?;
             let refused = |why| Kind::Refused.because(format!("a value for table {} {why}", table.name));
             let (bytes, digest) =
@@ -56,28 +55,32 @@ impl Transaction {
                     bytes.len()
                 )));
             }
-            let hash = xxh64(&key, digest);
-            let record = record::seal(&key, [&hash.to_be_bytes(), &*bytes].concat());
-            Ok((key, hash, record))
+            let hash = record::row_hash(&key, digest);
+            let record = record::of_row(&key, hash, &bytes);
+            Ok((key, (hash, bytes), record))
         })?;
-        self.change(key, hash, Some(record)).map(drop)
+        // A fault rolls the command back.
+        self.sums.add(&key, (value.0, &value.1));
+        self.change(key, Some(record)).map(drop)
     }
 
     /// Removes `key`, and returns whether it existed.
     pub fn delete<K: Key, V>(&mut self, table: Table<K, V>, key: &K) -> Result<bool, Fault> {
-        self.change(self.view.recorded(|| table.locate(key))?, 0, None)
+        self.change(self.view.recorded(|| table.locate(key))?, None)
     }
 
-    fn change(&mut self, key: Vec<u8>, hash: u64, record: Option<Bytes>) -> Result<bool, Fault> {
+    fn change(&mut self, key: Vec<u8>, record: Option<Bytes>) -> Result<bool, Fault> {
         self.bytes += CHANGE_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len);
         let replaced = self.view.recorded(|| {
             if self.bytes > MAX_COMMAND_BYTES {
                 return Err(Kind::Refused
                     .because(format!("the command changes more than {MAX_COMMAND_BYTES} bytes; split it")));
             }
-            self.view.read(&key)?.map(|old| Ok(record::parse(&key, &old)?.0)).transpose()
+            self.view
+                .read(&key)?
+                .map(|old| record::parse(&key, &old).map(|old| self.sums.remove(&key, old)))
+                .transpose()
         })?;
-        self.digest = self.digest.wrapping_sub(replaced.unwrap_or(0)).wrapping_add(hash);
         if replaced.is_some() || record.is_some() {
             self.view.pending[1].insert(key.into(), record);
         }
@@ -89,7 +92,7 @@ impl Transaction {
         &mut self,
         command: impl FnOnce(&mut Self) -> Result<T, Error<R>>,
     ) -> Result<Result<T, Error<R>>, Fault> {
-        let digest = self.digest;
+        let sums = self.sums;
         self.bytes = 0;
         let result = catch_unwind(AssertUnwindSafe(|| command(self)));
         let outcome = match self.view.verdict(result) {
@@ -101,7 +104,7 @@ impl Transaction {
             earlier.extend(mem::take(own));
         } else {
             own.clear();
-            self.digest = digest;
+            self.sums = sums;
         }
         Ok(outcome)
     }
@@ -112,7 +115,11 @@ impl Transaction {
         self.view.pending[0].insert(key.into(), Some(record));
     }
 
-    pub(super) fn forget_replies(&mut self, slots: std::ops::Range<Slot>) -> Result<(), Fault> {
+    pub(super) fn forget_replies(&mut self, replies: &KeptReplies) -> Result<(), Fault> {
+        let released =
+            replies.released().iter().map(|(slot, id)| (record::reply_key(*slot, id).into(), None));
+        self.view.pending[0].extend(released);
+        let Some(slots) = replies.obsolete() else { return Ok(()) };
         let mut cursor =
             self.view.cursor(record::reply_key(slots.start, "")..record::reply_key(slots.end, ""));
         let mut deletions = Vec::new();
@@ -127,7 +134,7 @@ impl Transaction {
         let changes = mem::take(&mut self.view.pending[0]);
         // Without a view of it, the buffer is changed in place.
         drop(self.view);
-        store.write(changes, Header { applied, digest: self.digest, ..store.header });
+        store.write(changes, Header { applied, sums: self.sums, ..store.header });
     }
 }
 

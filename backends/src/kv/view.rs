@@ -1,7 +1,7 @@
 //! Typed reads.
 
 use std::{
-    cell::OnceCell,
+    cell::{OnceCell, RefCell},
     fmt,
     marker::PhantomData,
     ops::{self, Bound, RangeBounds},
@@ -14,11 +14,12 @@ use paxos::typed::stored;
 use serde::de::DeserializeOwned;
 
 use super::{
+    base::Base,
     fault::{Fault, Kind, guarded},
     key::{Key, StartsWith},
     layers::{Cursor, Layer, Layers, Source, successor},
     record,
-    store::{Base, Shared},
+    store::Shared,
 };
 
 const MAX_KEY_BYTES: usize = 16 << 10;
@@ -80,6 +81,8 @@ pub struct View {
     buffered: Layers,
     /// The changes of the earlier commands of a slot, and of the current one.
     pub(super) pending: [Layer; 2],
+    /// The last row that was found in `base`, because a write reads the row that it replaces.
+    last_found: RefCell<(Vec<u8>, Bytes)>,
     fault: OnceCell<Fault>,
 }
 
@@ -91,6 +94,7 @@ impl View {
             base,
             buffered,
             pending: Default::default(),
+            last_found: RefCell::default(),
             fault: OnceCell::new(),
         })
     }
@@ -139,8 +143,18 @@ impl View {
     pub(super) fn read(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         match self.pending.iter().rev().find_map(|layer| layer.get(key)).or_else(|| self.buffered.get(key)) {
             Some(change) => Ok(change.clone()),
-            None => Ok(guarded(|| self.base.view.get(key))?.map(Bytes::from)),
+            None => self.read_base(key),
         }
+    }
+
+    fn read_base(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        let (last_key, last_record) = &mut *self.last_found.borrow_mut();
+        if last_key != key {
+            let Some(record) = self.base.get(key)? else { return Ok(None) };
+            key.clone_into(last_key);
+            *last_record = record.into();
+        }
+        Ok(Some(last_record.clone()))
     }
 
     pub(super) fn cursor(&self, keys: ops::Range<Vec<u8>>) -> Cursor<'_> {

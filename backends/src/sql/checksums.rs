@@ -5,10 +5,9 @@
 //! SQLite resets the WAL. If another program has reset it, all checksums are computed again.
 
 mod frames;
+mod header;
 mod pending;
-mod positioned;
 mod rejected;
-mod table;
 
 use std::{
     collections::HashSet,
@@ -21,13 +20,14 @@ use std::{
     },
 };
 
-pub(super) use self::{frames::Frames, table::Commit};
+pub(super) use self::{frames::Frames, header::Commit};
 use self::{
+    header::{Checkpoint, Header},
     pending::Pending,
     rejected::Rejected,
-    table::{Checkpoint, Header, Page, Table},
 };
 use super::files;
+use crate::page_checksums::{Page, Table};
 
 /// Shared by all connections to one database.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ struct State {
 impl Checksums {
     /// Whether a checkpoint was writing pages when the database was last in use.
     pub(super) fn was_writing(database: &Path) -> bool {
-        let header = Table::open(&files::checksums(database)).ok().and_then(|table| table.header());
+        let header = Table::open(&files::checksums(database)).ok().and_then(|table| Header::read(&table));
         header.is_some_and(|header| header.checkpoint == Checkpoint::Writing)
     }
 
@@ -79,7 +79,7 @@ impl Checksums {
             let offset = u64::from(number - 1) * frames.page_bytes as u64;
             read(offset, &mut content).then(|| Page::new(number, &content))
         };
-        let stored = table.header();
+        let stored = Header::read(&table);
         let mut header = stored.unwrap_or_default();
         let has_commits = frames.count() > 0;
         let lacks_commits = match header.checkpoint {
@@ -232,7 +232,7 @@ impl Checksums {
             tracing::error!(%path, %why, "the SQLite file is damaged");
             if !state.is_closed {
                 state.header.damaged = page;
-                let _ = self.table.set_header(state.header);
+                let _ = state.header.write(&self.table);
             }
             why
         });
@@ -271,7 +271,7 @@ impl Checksums {
         let mut state = self.lock();
         state.header.copied = state.header.copied.max(last);
         state.header.checkpoint = state.header.checkpoint.max(Checkpoint::Started);
-        self.table.set_header(state.header)
+        state.header.write(&self.table)
     }
 
     /// Records that a checkpoint is about to write pages, and which.
@@ -295,7 +295,7 @@ impl Checksums {
     fn set_checkpoint(&self, checkpoint: Checkpoint) -> io::Result<()> {
         let mut state = self.lock();
         state.header.checkpoint = checkpoint;
-        self.table.set_header(state.header)
+        state.header.write(&self.table)
     }
 
     /// Runs `reset`, with which SQLite overwrites the header of the WAL or empties it. All frames have been copied.
@@ -366,7 +366,7 @@ impl Checksums {
     }
 
     fn store_header(&self, header: Header) -> io::Result<()> {
-        self.table.set_header(header).and_then(|()| self.sync(|| self.table.sync()))
+        header.write(&self.table).and_then(|()| self.sync(|| self.table.sync()))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

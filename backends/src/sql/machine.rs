@@ -11,8 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
-    QueryError, ReadView, Slot, SnapshotSource, StateMachine,
+    ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, ProposalId,
+    Provenance, QueryError, ReadView, Slot, SnapshotSource, StateMachine,
     comparison::{Contents, Digests},
     interpreter::Interpreter,
     service::KeptReplies,
@@ -93,6 +93,10 @@ impl<S: SqlService> Service for SqlMachine<S> {
 
     fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {
         Some(self.readers.view().ok()?.run(async |db| replies::find(db, command).await).ok()?.into())
+    }
+
+    fn release_replies(&mut self, commands: &[(Slot, ProposalId)]) {
+        self.kept.release(commands);
     }
 }
 
@@ -226,12 +230,16 @@ impl<S: SqlService> SqlMachine<S> {
                     continue 'batch;
                 }
                 if has_key {
-                    let obsolete = self.kept.obsolete().unwrap_or_default();
-                    self.write(watch, |writer| writer.keep_reply(command, &reply, obsolete.end))?;
+                    self.write(watch, |writer| writer.keep_reply(command, &reply))?;
                 }
                 replies.push(reply);
             }
+            let kept = std::mem::take(&mut self.kept);
+            let forgotten = self.write(watch, |writer| writer.forget_replies(&kept));
+            self.kept = kept;
+            forgotten?;
             self.write(watch, |writer| writer.commit(chosen.upto, &mut version))?;
+            self.kept.note_forgotten();
             self.version = version;
             return Ok((chosen.upto, replies));
         }
@@ -436,7 +444,12 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
         )))
     }
 
-    fn file_check(&mut self) -> Option<FileCheck> {
+    fn reopen(&mut self, upto: Slot, _: &mut dyn Read) -> Result<(), MachineError> {
+        self.kept.note_reopened(upto);
+        Ok(())
+    }
+
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
         let needed = Arc::clone(&self.needed);
         Some(Box::new(move || lock(&needed).as_ref().map_or(Ok(()), Needed::check)))
     }

@@ -5,7 +5,10 @@ mod opening;
 use std::{fs::File, io, sync::Arc, time::UNIX_EPOCH};
 
 use futures_executor::block_on;
-use paxos::{ApplyCommand, Provenance, Slot, service::Context};
+use paxos::{
+    ApplyCommand, Provenance, Slot,
+    service::{Context, KeptReplies},
+};
 
 use super::{
     Error, Outcome, SqlService, Transaction,
@@ -152,13 +155,12 @@ impl Writer {
         block_on(lacks.persistent(false).fetch_one(self.connection().sqlx()))
     }
 
-    pub(super) fn keep_reply(
-        &mut self,
-        command: &ApplyCommand,
-        reply: &[u8],
-        obsolete_before: Slot,
-    ) -> sqlx::Result<()> {
-        block_on(replies::keep(self.connection().sqlx(), command, reply, obsolete_before))
+    pub(super) fn keep_reply(&mut self, command: &ApplyCommand, reply: &[u8]) -> sqlx::Result<()> {
+        block_on(replies::keep(self.connection().sqlx(), command, reply))
+    }
+
+    pub(super) fn forget_replies(&mut self, kept: &KeptReplies) -> sqlx::Result<()> {
+        block_on(replies::forget(self.connection().sqlx(), kept))
     }
 
     /// Includes the batch so far.

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashSet},
     fs,
+    io::Write as _,
     path::Path,
 };
 
@@ -13,7 +14,10 @@ use paxos::{
     plugins::Plugins,
     storage::Owner,
     testing::{database::InDirectory, state_machine::check_database},
-    typed::{decode_reply, encode_command, encode_query, stored},
+    typed::{
+        decode_reply, encode_command, encode_query,
+        stored::{self, hashes},
+    },
 };
 use paxos_backends::{
     Memory,
@@ -205,16 +209,7 @@ fn damage_is_never_an_answer_and_no_damaged_snapshot_is_restored() {
         machine.snapshot().unwrap().write_to(&mut snapshot).unwrap();
         sync(&mut machine).unwrap();
         drop(machine);
-        for file in fs::read_dir(directory.path().join(format!("1.{}", engine.name)))
-            .unwrap()
-            .map(|it| it.unwrap().path())
-        {
-            let mut bytes = fs::read(&file).unwrap();
-            if let Some(at) = bytes.windows(6).position(|it| it == b"needle") {
-                bytes[at] ^= 1;
-                fs::write(file, bytes).unwrap();
-            }
-        }
+        damage(directory.path(), engine, b"needle");
         let mut machine = open(directory.path(), engine);
         assert_eq!(all(&machine), None);
         assert!(call(&mut machine, &[put(1, "", 0)]).unwrap_err().0.contains("state is damaged"));
@@ -225,6 +220,100 @@ fn damage_is_never_an_answer_and_no_damaged_snapshot_is_restored() {
         }
         machine.restore(Slot(2), &mut &*snapshot).unwrap();
         assert!(all(&machine).unwrap().len() == 2 && directory.path().join("damaged").exists());
+    }
+}
+
+/// Flips a bit wherever the state's files have `needle`, in place.
+fn damage(directory: &Path, engine: &EnginePlugin, needle: &[u8]) {
+    for file in
+        fs::read_dir(directory.join(format!("1.{}", engine.name))).unwrap().map(|it| it.unwrap().path())
+    {
+        let mut bytes = fs::read(&file).unwrap();
+        let places: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(needle)).collect();
+        places.into_iter().for_each(|at| bytes[at] ^= 1);
+        fs::File::options().write(true).open(file).unwrap().write_all(&bytes).unwrap();
+    }
+}
+
+#[test]
+fn the_scrub_reads_the_files_in_steps_and_finds_damage_that_a_cache_hides() {
+    for engine in DURABLE {
+        let directory = tempfile::tempdir().unwrap();
+        let mut machine = open(directory.path(), engine);
+        // Too few commits for a compaction.
+        for (first, text) in [(10, "x"), (30, "needle")] {
+            let steps = (first..first + 20).map(|key| put(key, text, 12_000 / text.len()));
+            call(&mut machine, &steps.collect::<Vec<_>>()).unwrap().unwrap();
+            sync(&mut machine).unwrap();
+        }
+        let files = machine.file_check().unwrap();
+        let steps: Vec<_> = files.scrub().collect();
+        assert!(steps.len() > 1 && steps.iter().all(|bytes| *bytes < 400_000), "{steps:?}");
+        assert_eq!((all(&machine).unwrap().len(), machine.health()), (40, Ok(())));
+        damage(directory.path(), engine, b"needle");
+        files.scrub().for_each(drop);
+        assert!(machine.health().unwrap_err().0.contains("state is damaged"));
+    }
+}
+
+#[test]
+fn a_conversion_that_finds_damage_leaves_it_to_the_repair() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut machine = open(directory.path(), &kv::REDB);
+    call(&mut machine, &[put(0, "x", 20_000), put(1, "needle", 5_000)]).unwrap().unwrap();
+    let snapshot = snapshot_of(&machine);
+    sync(&mut machine).unwrap();
+    drop(machine);
+    damage(directory.path(), &kv::REDB, b"needle");
+    let selection = Selection { plugins: Plugins::default(), engine: Some(&kv::LEVELDB), has_peers: true };
+    let mut machine = selection.open::<Careless>(directory.path()).unwrap();
+    assert!(machine.health().unwrap_err().0.contains("state is damaged"));
+    machine.restore(Slot(1), &mut &*snapshot).unwrap();
+    assert_eq!(all(&machine).unwrap().len(), 2);
+    assert_eq!(names(directory.path()), ["2.leveldb", "damaged", "lock"]);
+}
+
+/// Includes the flags, the geometry and the versions, which have no checksum.
+#[test]
+#[ignore = "slow"]
+fn each_flip_in_the_header_of_redb_is_harmless_or_reported_as_damage() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(add_rows(open(directory.path(), &kv::REDB), 3));
+    let file = directory.path().join("1.redb/state.redb");
+    let intact = fs::read(&file).unwrap();
+    for (at, bit) in (9..32).chain([64, 192]).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+        fs::write(&file, [&intact[..at], &[intact[at] ^ 1 << bit], &intact[at + 1..]].concat()).unwrap();
+        let selection = Selection { plugins: Plugins::default(), engine: None, has_peers: false };
+        match selection.open::<Careless>(directory.path()) {
+            Ok(machine) => assert!(all(&machine).is_none_or(|all| all.len() as u64 == machine.applied().0)),
+            Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{at}, {bit}: {error}"),
+        }
+    }
+}
+
+#[test]
+fn a_state_stays_in_memory_until_another_engine_is_chosen() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path(), &kv::MEMORY));
+    assert!(open_with_peers(directory.path()).persistent().is_none());
+    drop(open(directory.path(), &kv::LEVELDB));
+    assert!(open_with_peers(directory.path()).persistent().is_some());
+    assert_eq!(names(directory.path()), ["1.leveldb", "lock"]);
+}
+
+#[test]
+fn the_digest_is_computed_again_after_the_last_release_has_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let machine = add_rows(open(directory.path(), &kv::REDB), 1);
+    drop(machine);
+    let engine = || (kv::REDB.open)(&directory.path().join("1.redb")).unwrap();
+    let outdated = engine();
+    let sums = outdated.view().unwrap().get(b"\0sums").unwrap();
+    drop(outdated);
+    let digest = add_rows(open(directory.path(), &kv::REDB), 2).digest();
+    for sums in [Some(&*sums.unwrap()), None] {
+        engine().commit(&[(b"\0sums", sums)]).unwrap();
+        assert_eq!(open(directory.path(), &kv::REDB).digest(), digest);
     }
 }
 
@@ -322,7 +411,8 @@ fn the_check_of_the_files_follows_a_restore_and_finds_each_lost_one() {
     for engine in DURABLE {
         let directory = tempfile::tempdir().unwrap();
         let mut machine = add_rows(open(directory.path(), engine), 1);
-        let check = machine.file_check().unwrap();
+        let checker = machine.file_check().unwrap();
+        let check = || checker.check();
         let snapshot = snapshot_of(&machine);
         machine.restore(Slot(1), &mut &*snapshot).unwrap();
         let generation = directory.path().join(format!("2.{}", engine.name));
@@ -343,8 +433,9 @@ fn leveldb_keeps_its_tables_if_it_loses_its_manifest_while_it_runs() {
     let paths = ["1.leveldb/CURRENT", "lost"].map(|name| directory.path().join(name));
     fs::rename(&paths[0], &paths[1]).unwrap();
     call(&mut machine, &[put("last", "x", 1)]).unwrap().unwrap();
-    sync(&mut machine).unwrap_err();
+    sync(&mut machine).unwrap();
     drop(machine);
+    drop(open_with_peers(directory.path()));
     fs::rename(&paths[1], &paths[0]).unwrap();
     assert_eq!(all(&open(directory.path(), &kv::LEVELDB)).unwrap().len(), 3);
 }
@@ -412,11 +503,12 @@ fn no_compaction_hides_damage_to_a_file_of_leveldb() {
 
 #[test]
 #[ignore = "needs tools"]
-fn a_full_disk_pauses_the_machine_and_loses_nothing() {
+fn a_full_disk_pauses_the_machine_and_loses_nothing_but_a_running_backup() {
     for engine in DURABLE {
         let Some(disk) = SmallDisk::mount(32) else { return };
         let mut machine = open(&disk.store(), engine);
         let node = machine.reader();
+        let backup = machine.snapshot().unwrap();
         disk.fill();
         call(&mut machine, &[put(1, "x", 3 << 20)]).unwrap().unwrap();
         sync(&mut machine).unwrap_err();
@@ -426,6 +518,8 @@ fn a_full_disk_pauses_the_machine_and_loses_nothing() {
             disk.free();
         });
         sync(&mut machine).unwrap();
+        backup.write_to(&mut Vec::new()).unwrap_err();
+        machine.health().unwrap();
         drop((node, machine));
         assert_eq!(all(&open(&disk.store(), engine)).unwrap().len(), 2);
     }
@@ -482,4 +576,26 @@ fn the_digest_of_a_value_has_its_order_but_no_empty_field() {
         "stored digests must never change"
     );
     assert!(new(0) != new(1) && new(0) != old([Err(0), Ok(0)]));
+}
+
+#[test]
+fn the_hashes_of_stored_bytes_ignore_empty_fields_and_tell_whether_a_type_has_only_lists() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Row<T> {
+        #[serde(flatten)]
+        items: BTreeMap<String, T>,
+        count: u64,
+    }
+    let row =
+        |items: Vec<u8>| stored::encode(&Row { items: [("a".into(), items)].into(), count: 0 }).unwrap().0;
+    let without_count = stored::encode(&BTreeMap::from([("a".to_owned(), vec![1, 2])])).unwrap().0;
+    assert_eq!(hashes(&row(vec![1, 2])), hashes(&without_count));
+    assert_eq!(hashes(&row(vec![2, 1])).unordered, hashes(&without_count).unordered);
+    assert_ne!(hashes(&row(vec![2, 1])).ordered, hashes(&without_count).ordered);
+
+    let (lists, digest) = stored::encode(&(vec![Ok(0), Err(-1.5)], Some("a".to_owned()), u128::MAX)).unwrap();
+    assert_eq!(hashes(&lists).ordered, digest);
+    assert_eq!(hashes(&lists).unordered, 6_309_779_443_579_796_272, "stored hashes must never change");
+    let (set, digest) = stored::encode(&HashSet::from([1, 2])).unwrap();
+    assert_ne!(hashes(&set).ordered, digest);
 }

@@ -8,6 +8,7 @@ mod faulty;
 mod growth;
 mod key_value;
 #[cfg(target_os = "linux")]
+mod leveldb_state;
 mod machine_crashes;
 mod opening;
 mod plugins;

@@ -356,8 +356,8 @@ impl Audit {
         let Identity { node, storage, .. } = cx.group.identity;
         let is_withheld = !cx.group.is_compared();
         if let Some((to, Inquiry { id, .. })) = inquiry {
-            let digest = report.as_ref().ok().and_then(|report| Some(report.as_ref()?.0.digest));
-            answer(cx, to, id, (round.slot, digest), listing);
+            let digests = report.as_ref().ok().and_then(|report| Some(report.as_ref()?.1));
+            answer(cx, to, id, (round.slot, digests), listing);
         }
         if round.is_full() {
             // Also after a failure, which would otherwise be repeated at every round.
@@ -455,13 +455,14 @@ fn answer<I: Io>(
     cx: &mut Context<'_, I>,
     to: NodeId,
     id: u64,
-    (slot, digest): (Slot, Option<u64>),
+    (slot, digests): (Slot, Option<Digests>),
     listing: Result<Listing, String>,
 ) {
     let listed = Listed {
         id,
         slot,
-        digest,
+        digest: digests.map(|digests| digests.portable),
+        rows: digests.and_then(|digests| digests.as_rows()),
         is_withheld: !cx.group.is_visible(),
         repairs: cx.group.metrics.state_repairs.get(),
         build: cx.group.settings.build,

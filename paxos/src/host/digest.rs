@@ -75,6 +75,7 @@ impl Frozen {
                     cost: cost + clock().since(began),
                     strict,
                     basis: None,
+                    rows: digests.rows,
                 },
                 digests,
             )))

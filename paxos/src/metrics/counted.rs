@@ -260,7 +260,7 @@ pub struct NodeMetrics {
     pub log_sync_writes: Histogram,
     /// Bytes of entries written to the store.
     pub log_written_bytes: Counter,
-    /// Bytes of entries read by the scrubber, which checks the logs for damage.
+    /// Bytes of entries and key-value states read by the scrubber, which checks them for damage.
     pub scrubbed_bytes: Counter,
     /// Damaged slots found by the scrubber. A slot counts each time it is found.
     pub scrub_damaged_slots: Counter,

@@ -221,7 +221,11 @@ fn expose_node(to: &mut Exposition, node: &NodeMetrics) {
     to.family("paxos_log_written_bytes_total", Kind::Counter, "Bytes of entries written to the store");
     to.value(&[], node.log_written_bytes.get());
     let scrub = [
-        ("paxos_scrubbed_bytes_total", "Bytes of entries read by the scrubber", &node.scrubbed_bytes),
+        (
+            "paxos_scrubbed_bytes_total",
+            "Bytes of entries and states read by the scrubber",
+            &node.scrubbed_bytes,
+        ),
         ("paxos_scrub_damaged_slots_total", "Damaged slots found by the scrubber", &node.scrub_damaged_slots),
         ("paxos_scrubs_total", "Completed scrubs of all logs", &node.scrubs),
     ];

@@ -65,7 +65,7 @@ pub struct Config {
     pub max_snapshot_bytes_per_second: u64,
     /// The rate of the background scrub, in bytes across all groups. 0 disables it.
     ///
-    /// The scrub reads the logs and the newest snapshots. Damaged records are repaired from peers, and a damaged
+    /// The scrub reads the logs, the newest snapshots and [databases](crate::FileCheck::scrub). Damaged records are repaired from peers, and a damaged
     /// snapshot is saved again. It reads through
     /// the store, so it misses disk damage to a record that is still in the page cache.
     pub scrub_bytes_per_second: u64,

@@ -21,6 +21,7 @@ use crate::{
     alarm::AlarmKind,
     host::{self, Cause, Condition},
     recovery::listing::{Listing, Places, Scope},
+    state_machine::row_digests::{self, Compared},
     support::unwind::lock,
     types::{MAX_MEMBERS, NodeId, Slot},
     wire::audit::{Inquiry, Listed},
@@ -195,8 +196,8 @@ impl Group {
             }
             let listings: Vec<_> = answers.values().flat_map(|listed| &listed.listing).collect();
             match scope.narrow(&listings) {
-                Some(narrower) => scope = narrower,
-                None => return Ok(found),
+                Some(narrower) if found.sets.len() > 1 => scope = narrower,
+                _ => return Ok(found),
             }
             previous = Some(found);
         }
@@ -255,7 +256,7 @@ impl Group {
 fn summarize(members: &[NodeId], answers: &BTreeMap<NodeId, Listed>) -> Differences {
     let builds: BTreeSet<_> = answers.values().map(|listed| listed.build).collect();
     let mut found = Differences { has_several_executables: builds.len() > 1, ..Differences::default() };
-    let mut states: Vec<(Option<u64>, &Listing, Vec<NodeId>)> = Vec::new();
+    let mut states: Vec<(Compared, &Listing, Vec<NodeId>)> = Vec::new();
     // A replica may have postponed its digest, although it has listed its contents.
     let have_digests = answers.values().all(|listed| listed.digest.is_some() || listed.listing.is_err());
     for &node in members {
@@ -269,10 +270,12 @@ fn summarize(members: &[NodeId], answers: &BTreeMap<NodeId, Listed>) -> Differen
                 found.slot = listed.slot;
                 found.repairs.push((node, listed.repairs));
                 found.withheld.extend(listed.is_withheld.then_some(node));
-                let digest = listed.digest.filter(|_| have_digests);
-                match states.iter_mut().find(|state| (state.0, state.1.hash) == (digest, listing.hash)) {
+                // The listing of rows has their stored hashes, which may differ for equal bytes.
+                let digest = listed.digest.filter(|_| have_digests).unwrap_or_default();
+                let own = (digest ^ listing.hash, listed.rows);
+                match states.iter_mut().find(|state| row_digests::are_equal(state.0, own)) {
                     Some((.., nodes)) => nodes.push(node),
-                    None => states.push((digest, listing, [node].into())),
+                    None => states.push((own, listing, [node].into())),
                 }
             }
         }
@@ -280,8 +283,7 @@ fn summarize(members: &[NodeId], answers: &BTreeMap<NodeId, Listed>) -> Differen
     let places: Option<Vec<_>> = states.iter().map(|state| state.1.places.as_ref()).collect();
     found.places = Places::compare(&places.unwrap_or_default()).take(MAX_SHOWN).collect();
     if found.places.is_empty() && states.len() > 1 {
-        let digests =
-            states.iter().map(|state| Some(format!("{:016x}", state.0.unwrap_or_default() ^ state.1.hash)));
+        let digests = states.iter().map(|state| Some(format!("{:016x}", state.0.0)));
         found.places.push(("the digest".into(), digests.collect()));
     }
     found.sets = states.into_iter().map(|(.., nodes)| nodes).collect();

@@ -34,7 +34,7 @@ use crate::{
 /// The longest interval between checks of the files of the log and the states, and between attempts to replace a snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Reads all logs and snapshots once per [`scrub_interval`](super::Config::scrub_interval), until aborted. The first
+/// Reads all logs, snapshots and states once per [`scrub_interval`](super::Config::scrub_interval), until aborted. The first
 /// pass waits a full interval, since recovery has just verified everything.
 pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>) {
     let interval = environment.config.scrub_interval;
@@ -44,7 +44,8 @@ pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>
         due = environment.clock.after(interval);
         for group in environment.routes.all() {
             read_log(&environment, &metrics, &group).await;
-            check_snapshot(&environment, &Group::without_driver(group)).await;
+            check_snapshot(&environment, &Group::without_driver(group.clone())).await;
+            read_state(&environment, &metrics, &group).await;
         }
         metrics.scrubs.increment();
     }
@@ -78,8 +79,21 @@ async fn check_states(environment: &Environment) -> Option<(GroupId, String)> {
     if groups.is_empty() {
         return None;
     }
-    let check = |group: &Arc<Shared>| Some((group.id, (*group.file_check).as_ref()?().err()?.to_string()));
+    let check =
+        |group: &Arc<Shared>| Some((group.id, (*group.file_check).as_ref()?.check().err()?.to_string()));
     environment.blocking(move || groups.iter().find_map(check)).await?
+}
+
+/// Reads the database of a group's state machine, if that offers a scrub.
+async fn read_state(environment: &Environment, metrics: &NodeMetrics, group: &Arc<Shared>) {
+    let Some(mut pass) = (*group.file_check).as_ref().map(|files| files.scrub()) else { return };
+    while let Some(Some((bytes, rest))) = environment.blocking(move || Some((pass.next()?, pass))).await {
+        pass = rest;
+        metrics.scrubbed_bytes.add(bytes);
+        sleep(scrub::pause_for(bytes as usize, environment.config.scrub_bytes_per_second)).await;
+    }
+    // An idle group would not look at the machine's health.
+    group.notify(Event::Wake);
 }
 
 async fn check_snapshot(environment: &Environment, group: &Group) {

@@ -1,6 +1,7 @@
 //! The group state shared by its handles, its worker, the router and the storage thread.
 
 use std::{
+    boxed::Box,
     collections::BTreeMap,
     mem, slice,
     string::String,
@@ -55,7 +56,7 @@ pub(super) struct Shared {
     pub(super) exchange: Exchange,
     pub(super) guard: Arc<Guard>,
     pub(super) health: Arc<Health>,
-    pub(super) file_check: Opaque<Option<FileCheck>>,
+    pub(super) file_check: Opaque<Option<Box<dyn FileCheck>>>,
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
     pub(super) identity: Mutex<Option<GroupIdentity>>,

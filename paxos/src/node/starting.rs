@@ -678,7 +678,7 @@ impl Node {
         host: Host<Caller>,
         subscribers: Subscribers,
         guard: Arc<Guard>,
-        file_check: Option<FileCheck>,
+        file_check: Option<Box<dyn FileCheck>>,
     ) -> Group {
         let status = host.status_without_digest(self.environment.clock.now());
         let in_force = status.replica.membership.clone();

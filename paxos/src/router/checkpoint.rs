@@ -15,7 +15,7 @@ use super::{
     snapshot::{Frozen, cannot_read},
 };
 use crate::{
-    state_machine::{FileCheck, MachineError, Persistent, Provenance, SnapshotSource},
+    state_machine::{FileCheck, MachineError, Persistent, Provenance, Scrub, SnapshotSource},
     types::Slot,
 };
 
@@ -28,6 +28,19 @@ impl SnapshotSource for Tagged {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
         to.write_all(&[self.0])?;
         self.1.write_to(to)
+    }
+}
+
+struct FileChecks(Vec<Box<dyn FileCheck>>);
+
+impl FileCheck for FileChecks {
+    fn check(&self) -> io::Result<()> {
+        self.0.iter().try_for_each(|files| files.check())
+    }
+
+    fn scrub(&self) -> Scrub {
+        let passes: Vec<_> = self.0.iter().map(|files| files.scrub()).collect();
+        Box::new(passes.into_iter().flatten())
     }
 }
 
@@ -81,10 +94,9 @@ impl Persistent for Router {
         databases.map(Persistent::checkpoint_bytes).fold(0, u64::saturating_add)
     }
 
-    fn file_check(&mut self) -> Option<FileCheck> {
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
         let databases = self.machines.values_mut().filter_map(|routed| routed.machine.persistent());
-        let checks: Vec<_> = databases.filter_map(Persistent::file_check).collect();
-        Some(Box::new(move || checks.iter().try_for_each(|check| check())))
+        Some(Box::new(FileChecks(databases.filter_map(Persistent::file_check).collect())))
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {

@@ -21,6 +21,7 @@ use super::{
     snapshot::{Frozen, Part, cannot_read, read_ids},
 };
 use crate::{
+    comparison::RowDigests,
     interpreter::Interpreter,
     recovery::poison::scope,
     state_machine::{
@@ -403,9 +404,19 @@ impl DigestSource for FrozenDigests {
     fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
         self.0.into_iter().try_fold(Digests::default(), |all, (id, source)| {
             let part = source.compute_all(cancelled).map_err(|error| error.of(id))?;
+            let rows = all.rows.or(part.rows).map(|_| {
+                let [earlier, own] = [all.rows, part.rows].map(Option::unwrap_or_default);
+                RowDigests {
+                    values: add_digest(all.summary(), id, part.summary()),
+                    ordered_keys: add_digest(earlier.ordered_keys, id, own.ordered_keys),
+                    ordered_values: add_digest(earlier.ordered_values, id, own.ordered_values),
+                }
+            });
             Ok(Digests {
                 portable: add_digest(all.portable, id, part.portable),
+                rows,
                 strict: add_digest(all.strict, id, part.strict),
+                ordered_items: None,
                 scheme: add_digest(all.scheme, id, !part.scheme),
                 epoch: all.epoch.into_iter().chain(part.epoch).reduce(u64::wrapping_add),
                 declines_repair: all.declines_repair || part.declines_repair,

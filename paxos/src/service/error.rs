@@ -15,6 +15,9 @@ use crate::{
     typed::{TypedError, decode_reply},
 };
 
+/// Programs of 0.2.5 compare this text. Only a handle writes it, and no other rejection consists of a client's words.
+pub(super) const KEY_REUSED: &str = "its idempotency key has been used for another command";
+
 /// Why a command or query has no result. The handle has already retried it for as long as it may.
 ///
 /// Show it with `Display`: a variant's string may end in a code, from which the methods read the cause.
@@ -56,6 +59,11 @@ impl Error {
     /// or a stored value or the answer cannot be decoded. See [`QueryError::internal`](crate::QueryError::internal).
     pub fn is_internal(&self) -> bool {
         matches!(self, Self::Rejected(why) if cause::read(why).0 == Some(Code::Internal))
+    }
+
+    /// Whether a command was [`Rejected`](Self::Rejected) because its [idempotency key](super::Handle::call_with_key) names another one.
+    pub fn is_key_reused(&self) -> bool {
+        matches!(self, Self::Rejected(why) if why == KEY_REUSED)
     }
 
     /// [`Unavailable`](Self::Unavailable) with this cause, for an [`Endpoint`](super::Endpoint) of your own.

@@ -8,6 +8,7 @@ use super::format::Timer;
 use crate::{
     state_machine::{ApplyCommand, DigestSource, QueryError, StateMachine},
     typed::{Service, Typed, TypedStateMachine, encode_command},
+    types::{ProposalId, Slot},
 };
 
 /// It receives each command once, without its session header and stamp. It gets a whole run at a time, because a database
@@ -21,6 +22,8 @@ pub(crate) trait Executor: StateMachine {
     fn kept_reply(&self, _: &ApplyCommand) -> Option<Bytes> {
         None
     }
+
+    fn release_replies(&mut self, _: &[(Slot, ProposalId)]) {}
 }
 
 impl<S: TypedStateMachine> Executor for Typed<S> {
@@ -45,6 +48,10 @@ impl<S: Service + StateMachine> Executor for S {
 
     fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {
         Service::kept_reply(self, command)
+    }
+
+    fn release_replies(&mut self, commands: &[(Slot, ProposalId)]) {
+        Service::release_replies(self, commands);
     }
 }
 

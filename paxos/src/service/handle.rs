@@ -16,7 +16,7 @@ use crate::{
     error::ProposeError,
     node::Read,
     support::unwind::caught,
-    typed::{Service, TypedError, check_command, decode_reply, encode_query, ordered_digest},
+    typed::{Service, TypedError, check_command, decode_reply, encode_query, fingerprint},
 };
 
 /// Sends commands and queries to the replicated service `S`.
@@ -54,7 +54,7 @@ impl<S: Service> Handle<S> {
     }
 
     /// Like [`call`](Self::call), for a client that retries by itself, as over HTTP. While the service retains `key`, a repeat
-    /// through any node gets the first reply, and another command with that key is rejected. So every error is safe to retry.
+    /// through any node gets the first reply, and another command with that key is [rejected](Error::is_key_reused). So every error is safe to retry.
     /// With `None`, this is `call`. The limits are in `paxos/book/library/service.md#idempotency-keys`.
     pub fn call_with_key<K: Into<Option<IdempotencyKey>>>(
         &self,
@@ -63,11 +63,13 @@ impl<S: Service> Handle<S> {
     ) -> impl Future<Output = Result<S::Reply, Error>> + Send + use<S, K> {
         let endpoint = self.endpoint.clone();
         let key = key.into();
-        let digest = key.as_ref().and_then(|_| ordered_digest(command)).unwrap_or_default();
-        let encoded = Self::encode(command);
+        let encoded = Self::encode(command).map(|(bytes, version)| {
+            let Some(key) = &key else { return (bytes, version) };
+            let canonical = fingerprint::encode(command).unwrap_or(bytes);
+            (key.prepend_to(&canonical, fingerprint::of_type(command).unwrap_or_default()), version)
+        });
         async move {
             let (command, version) = encoded?;
-            let command = key.as_ref().map(|key| key.prepend_to(&command, digest)).unwrap_or(command);
             let reply = match endpoint.call_checked(command.clone(), version).await {
                 // Only the session has lost it.
                 Err(Error::ReplyLost) if key.is_some() => {

@@ -31,14 +31,14 @@ use crate::{
     recovery::poison::scope,
     sessions::Sessions,
     state_machine::{
-        Chosen, DigestSource, Digests, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
-        QueryError, SnapshotSource, StateMachine,
+        ApplyCommand, Chosen, DigestSource, Digests, FileCheck, MachineError, ParallelReader, Persistent,
+        Provenance, QueryError, SnapshotSource, StateMachine,
     },
     support::{splitmix::mix, unwind::lock},
     typed::{
         Service, Typed, TypedStateMachine,
         context::{self, Stamp},
-        decode_command, is_executed,
+        decode_command, fingerprint, is_executed,
     },
     types::{ProposalId, Slot},
 };
@@ -62,7 +62,7 @@ pub struct Machine<S> {
 
 /// Sees the machine after each query, and after each run with its replies.
 #[cfg(feature = "testing")]
-type Observer = dyn Fn(&dyn StateMachine, Option<(&[crate::ApplyCommand], &[Bytes])>) + Send;
+type Observer = dyn Fn(&dyn StateMachine, Option<(&[ApplyCommand], &[Bytes])>) + Send;
 
 impl<S: TypedStateMachine> Machine<S> {
     /// A service in memory with this initial state, which must be the same on every node.
@@ -116,9 +116,10 @@ impl<S: Service> Machine<S> {
     /// Removes the key from the queued command at `index`, if there is one. Unless it is new, the command is cancelled.
     #[inline]
     fn admit_key(&mut self, index: usize, time_ms: u64) -> Option<Admission> {
-        let payload = &mut self.sessions.queued().get_mut(index)?.payload;
+        let ApplyCommand { slot, id, payload, .. } = self.sessions.queued().get_mut(index)?;
         let keyed = Keyed::parse(payload)?;
-        let admission = self.keys.admit(&keyed, time_ms);
+        let admission =
+            self.keys.admit(&keyed, (*slot, *id), time_ms, fingerprint::has_unstable_order::<S::Command>);
         if let Admission::Refused(Refusal::Full) = admission {
             self.published.refused_keys.fetch_add(1, Relaxed);
         }
@@ -258,6 +259,9 @@ impl<S: Service> StateMachine for Machine<S> {
             });
         }
         self.keys.expire(state.time_ms);
+        if let Some(released) = self.keys.take_released() {
+            Executor::release_replies(&mut **self.sessions.machine_mut(), &released);
+        }
         self.sessions.finish(chosen.upto, replies);
         if !chosen.commands.is_empty() {
             self.install(state);
@@ -341,7 +345,7 @@ impl<S: Service> Persistent for Machine<S> {
         self.sessions.persistent().map_or(0, Persistent::checkpoint_bytes)
     }
 
-    fn file_check(&mut self) -> Option<FileCheck> {
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
         self.sessions.persistent()?.file_check()
     }
 
@@ -392,6 +396,6 @@ impl DigestSource for FrozenDigest {
 
     fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
         let own = self.0;
-        Ok(self.1.compute_all(cancelled)?.map(|digest| digest ^ own))
+        Ok(self.1.compute_all(cancelled)?.map_each(|digest| digest ^ own))
     }
 }

@@ -76,6 +76,10 @@ impl<M: StateMachine> Sessions<M> {
         &self.machine
     }
 
+    pub(crate) const fn machine_mut(&mut self) -> &mut M {
+        &mut self.machine
+    }
+
     /// Discards the sessions and returns the machine inside, for example to run a conformance suite on it.
     pub fn into_machine(self) -> M {
         self.machine
@@ -415,7 +419,7 @@ impl<M: StateMachine> Persistent for Sessions<M> {
         self.machine.persistent().map_or(0, Persistent::checkpoint_bytes)
     }
 
-    fn file_check(&mut self) -> Option<FileCheck> {
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
         self.machine.persistent()?.file_check()
     }
 
@@ -446,6 +450,6 @@ impl DigestSource for FrozenDigest {
 
     fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
         let sessions = self.sessions;
-        Ok(self.machine.compute_all(cancelled)?.map(|digest| combine_digests(digest, sessions)))
+        Ok(self.machine.compute_all(cancelled)?.map_each(|digest| combine_digests(digest, sessions)))
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn start(
 struct Stamped {
     own: Provenance,
     source: Box<dyn SnapshotSource>,
-    check: Option<FileCheck>,
+    check: Option<Box<dyn FileCheck>>,
 }
 
 impl SnapshotSource for Stamped {
@@ -31,7 +31,7 @@ impl SnapshotSource for Stamped {
         to.write_all(&self.own.to_bytes())?;
         self.source.write_to(to)?;
         // The log must not be trimmed for a state that was synced to a deleted file.
-        self.check.map_or(Ok(()), |check| check())
+        self.check.map_or(Ok(()), |files| files.check())
     }
 }
 

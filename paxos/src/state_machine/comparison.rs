@@ -2,7 +2,12 @@
 
 use alloc::boxed::Box;
 
-use super::error::MachineError;
+#[doc(hidden)]
+pub use super::row_digests::RowDigests;
+use super::{
+    error::MachineError,
+    row_digests::{self, Compared},
+};
 
 /// A frozen state whose digest is computed while the machine continues to apply. See
 /// [`StateMachine::freeze_digest`](crate::StateMachine::freeze_digest).
@@ -32,8 +37,12 @@ impl DigestSource for u64 {
 pub struct Digests {
     /// The digest that other releases and archives know.
     pub(crate) portable: u64,
+    /// Take its place among the replicas that have them.
+    pub(crate) rows: Option<RowDigests>,
     /// Covers what `portable` ignores. It is comparable only within one build and `scheme`.
     pub(crate) strict: u64,
+    /// In how many items of a typed state `strict` covers the order.
+    pub(crate) ordered_items: Option<u64>,
     /// Distinguishes the releases of a service that one executable contains, as a test does.
     pub(crate) scheme: u64,
     /// See [`incomplete`](Self::incomplete).
@@ -62,13 +71,57 @@ impl Digests {
     /// Changes the digest as a wrapper changes the result of [`DigestSource::compute`].
     #[must_use]
     pub fn map(self, change: impl FnOnce(u64) -> u64) -> Self {
-        Self { portable: change(self.portable), ..self }
+        Self { portable: change(self.portable), rows: None, ordered_items: None, ..self }
+    }
+
+    /// Like [`map`](Self::map), but keeps the digests of the rows.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn map_each(self, change: impl Fn(u64) -> u64) -> Self {
+        let rows = self.rows.map(|rows| RowDigests { values: change(rows.values), ..rows });
+        Self { portable: change(self.portable), rows, ..self }
+    }
+
+    /// What a comparison of the contents uses, also between releases. A typed state is like a single row.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn as_rows(&self) -> Option<RowDigests> {
+        let row =
+            |ordered_keys| RowDigests { values: self.portable, ordered_keys, ordered_values: self.strict };
+        self.rows.or(self.ordered_items.map(row))
+    }
+
+    /// For a key-value state.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_rows(self, rows: Option<RowDigests>) -> Self {
+        Self { rows, ..self }
+    }
+
+    /// Whether this or an earlier release computes `digest` for the state.
+    #[doc(hidden)]
+    pub fn includes(&self, digest: u64) -> bool {
+        [self.portable, self.summary()].contains(&digest)
+    }
+
+    /// Whether the states are equal as far as two releases of a service can tell.
+    #[doc(hidden)]
+    pub fn agrees_with(&self, other: &Self) -> bool {
+        row_digests::are_equal(self.compared(), other.compared())
+    }
+
+    /// The result of [`DigestSource::compute`].
+    #[doc(hidden)]
+    pub fn summary(&self) -> u64 {
+        row_digests::summary(self.compared())
+    }
+
+    pub(crate) const fn compared(&self) -> Compared {
+        (self.portable, self.rows)
     }
 }
 
 impl DigestSource for Digests {
     fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
-        Ok(self.portable)
+        Ok(self.summary())
     }
 
     fn compute_all(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<Self, MachineError> {

@@ -57,14 +57,32 @@ pub trait Persistent {
     ///
     /// The node runs it about once per minute, and at the end of each checkpoint. An error raises an alarm, and fails
     /// the checkpoint. A wrapper that implements this trait should pass on the inner machine's.
-    fn file_check(&mut self) -> Option<FileCheck> {
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
         None
     }
 }
 
-/// The result of [`Persistent::file_check`]. It runs on a thread that may block, at the same time as any method of the
-/// machine. It must follow a `restore` to the new files, and must not keep the database open. Its error names the file.
-pub type FileCheck = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
+/// The result of [`Persistent::file_check`]; a closure will do. It runs on a thread that may block, at the same time as any
+/// method of the machine. It must follow a `restore` to the new files, and must not keep the database open.
+pub trait FileCheck: Send + Sync {
+    /// Whether the files are in place. The error names the file.
+    fn check(&self) -> io::Result<()>;
+
+    /// Begins a pass of the node's scrub over the database. The machine reports damage in its
+    /// [`health`](crate::StateMachine::health).
+    fn scrub(&self) -> Scrub {
+        Box::new(core::iter::empty())
+    }
+}
+
+/// Each step verifies a small part of a database, and returns the bytes that it has read. The node pauses accordingly.
+pub type Scrub = Box<dyn Iterator<Item = u64> + Send>;
+
+impl<F: Fn() -> io::Result<()> + Send + Sync> FileCheck for F {
+    fn check(&self) -> io::Result<()> {
+        self()
+    }
+}
 
 /// Identifies the log from which a database was written: cluster, group, node and disk.
 ///

@@ -72,7 +72,9 @@ impl<M: TypedStateMachine> DigestSource for Frozen<M> {
     fn compute_all(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
         let own = digests_of::<M>(self.state.digest().ok_or_else(unserializable)?);
         Ok(match codec::both_digests(&self.state) {
-            Ok((whole, strict)) if whole == own.portable => Digests { strict, scheme: !own.scheme, ..own },
+            Ok((whole, strict, ordered)) if whole == own.portable => {
+                Digests { strict, ordered_items: Some(ordered), scheme: !own.scheme, ..own }
+            }
             // The service's own digest omits something that the initial state lacked.
             _ => own,
         })

@@ -14,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{Outcome, TypedStateMachine, codec, context, digest, read_command};
 use crate::{
     state_machine::{ApplyCommand, MachineError, QueryError},
-    types::Slot,
+    types::{ProposalId, Slot},
 };
 
 /// Precedes the command of a timer that release 0.2.4 has logged. No service can decode this CBOR array.
@@ -75,6 +75,10 @@ pub trait Service: 'static {
     fn kept_reply(&self, _command: &ApplyCommand) -> Option<Bytes> {
         None
     }
+
+    /// The replies of these commands are no longer retained, so the database should delete them.
+    #[doc(hidden)]
+    fn release_replies(&mut self, _commands: &[(Slot, ProposalId)]) {}
 }
 
 #[diagnostic::do_not_recommend]

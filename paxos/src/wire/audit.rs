@@ -21,6 +21,7 @@ use super::{
     writer::FrameWriter,
 };
 use crate::{
+    comparison::RowDigests,
     recovery::listing::{Listing, Scope},
     types::{GroupId, Identity, Slot},
 };
@@ -65,6 +66,9 @@ pub(crate) struct Report {
     /// `None` from releases up to 0.2.5.
     #[serde(default)]
     pub(crate) basis: Option<Basis>,
+    /// Likewise.
+    #[serde(default)]
+    pub(crate) rows: Option<RowDigests>,
 }
 
 /// What decides whether a report is independent of an equal one.
@@ -101,7 +105,7 @@ impl Report {
     pub(crate) const fn duplicate(self) -> Self {
         let cost =
             Duration::new(self.cost.as_secs(), self.cost.subsec_millis() * 1_000_000 + DUPLICATE_NANOS);
-        Self { cost, strict: None, basis: None, ..self }
+        Self { cost, strict: None, basis: None, rows: None, ..self }
     }
 
     pub(crate) const fn is_duplicate(self) -> bool {
@@ -122,6 +126,9 @@ pub(crate) struct Listed {
     pub(crate) id: u64,
     pub(crate) slot: Slot,
     pub(crate) digest: Option<u64>,
+    /// `None` from releases up to 0.2.5.
+    #[serde(default)]
+    pub(crate) rows: Option<RowDigests>,
     pub(crate) is_withheld: bool,
     pub(crate) repairs: u64,
     pub(crate) build: u64,
@@ -229,7 +236,10 @@ impl Field for Audit {
             1 => AuditMessage::Start(round(Field::take(from)?)),
             2 => {
                 let (at, (digest, (is_stable, cost))) = Field::take(from)?;
-                AuditMessage::Report(round(at), Report { digest, is_stable, cost, strict: None, basis: None })
+                AuditMessage::Report(
+                    round(at),
+                    Report { digest, is_stable, cost, strict: None, basis: None, rows: None },
+                )
             }
             _ => return from.refuse("unknown audit type"),
         };
@@ -261,8 +271,14 @@ mod tests {
     fn audit_messages_round_trip_in_frames_that_older_releases_route_to_no_group() {
         let sender = Identity { cluster: ClusterId(1), node: NodeId(2), storage: StorageId(3) };
         let round = Round { slot: Slot(5), nonce: 6 };
-        let report =
-            Report { digest: 7, is_stable: true, cost: Duration::from_millis(8), strict: None, basis: None };
+        let report = Report {
+            digest: 7,
+            is_stable: true,
+            cost: Duration::from_millis(8),
+            strict: None,
+            basis: None,
+            rows: None,
+        };
         let request = AuditMessage::Request { is_urgent: true };
         for message in [
             request,

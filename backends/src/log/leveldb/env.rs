@@ -41,11 +41,11 @@ pub(super) struct HeadEnv {
     pub(super) manifest: Buffer,
 }
 
-pub(crate) fn name_of(path: &Path) -> &str {
+pub(super) fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-pub(crate) fn unsupported<T>() -> Result<T> {
+pub(super) fn unsupported<T>() -> Result<T> {
     Err(io::Error::from(io::ErrorKind::Unsupported).into())
 }
 

@@ -93,7 +93,7 @@ impl Head {
 
 /// LevelDB ignores some errors of its files, and damage can make it panic. After either it must not write again,
 /// even when it is dropped.
-pub(crate) fn call<T>(
+pub(super) fn call<T>(
     files: &Files,
     doing: &str,
     call: impl FnOnce() -> Result<T, Status>,

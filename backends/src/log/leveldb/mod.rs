@@ -9,11 +9,11 @@
 //! On its own, the crate never syncs, and it keeps running after errors; [`files`] changes both. Missing, stale and
 //! damaged records are detected by the `durable` module, which all engines share.
 
-mod encoding;
+pub(crate) mod encoding;
 mod engine;
-pub(crate) mod env;
+mod env;
 pub(crate) mod files;
-pub(crate) mod head;
+mod head;
 pub(crate) mod manifest;
 pub(crate) mod scan;
 mod tables;

@@ -95,13 +95,23 @@ pub(crate) fn take_handle(from: &mut &[u8], file_bytes: u64) -> Option<Range<u64
 }
 
 /// An intact block without its trailer, decompressed if necessary.
-pub(crate) fn contents(block: &[u8]) -> Option<Cow<'_, [u8]>> {
+fn contents(block: &[u8]) -> Option<Cow<'_, [u8]>> {
     let (checked, _) = block.split_last_chunk().filter(|(checked, stored)| checksum(checked) == **stored)?;
     match checked.split_last()? {
         (0, plain) => Some(plain.into()),
         (1, packed) => snap::raw::Decoder::new().decompress_vec(packed).ok().map(Cow::Owned),
         _ => None,
     }
+}
+
+/// [`contents`] without a copy.
+#[cfg(feature = "kv")]
+pub(crate) fn into_contents(mut block: Vec<u8>) -> Option<Vec<u8>> {
+    match contents(&block)? {
+        Cow::Owned(expanded) => return Some(expanded),
+        Cow::Borrowed(plain) => block.truncate(plain.len()),
+    }
+    Some(block)
 }
 
 /// Visits each key of an uncompressed block, with the offset of its value and that value.

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, fs::File, io, sync::Arc, time::SystemTime};
 
-use super::{positioned::read_at, table::Page};
+use crate::page_checksums::{Page, positioned::read_at};
 
 const HEADER_BYTES: usize = 32;
 const FRAME_HEADER_BYTES: usize = 24;

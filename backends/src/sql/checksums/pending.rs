@@ -14,10 +14,7 @@ use std::{
 use paxos::directory;
 use xxhash_rust::xxh64::xxh64;
 
-use super::{
-    positioned::write_at,
-    table::{Page, Table},
-};
+use crate::page_checksums::{Page, Table, positioned::write_at};
 
 #[derive(Debug)]
 pub(super) struct Pending(File);

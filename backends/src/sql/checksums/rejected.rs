@@ -9,7 +9,7 @@ use std::{
 
 use paxos::directory;
 
-use super::table::Page;
+use crate::page_checksums::Page;
 
 const MAX_PAGES: usize = 1 << 20;
 

@@ -1,6 +1,6 @@
 //! What two reports of one round say about their states.
 
-use crate::wire::audit::Report;
+use crate::{state_machine::row_digests, wire::audit::Report};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
@@ -15,7 +15,7 @@ pub(super) enum Relation {
 
 impl Relation {
     pub(super) fn of(one: &Report, other: &Report) -> Self {
-        let is_equal = one.digest == other.digest;
+        let is_equal = row_digests::are_equal((one.digest, one.rows), (other.digest, other.rows));
         if is_same_release(one, other) {
             return if is_equal && one.strict == other.strict { Self::Equal } else { Self::Diverged };
         }
@@ -55,6 +55,7 @@ mod tests {
                     cost: core::time::Duration::ZERO,
                     strict: Some(Strict { release: 0, digest: 0 }),
                     basis: None,
+                    rows: None,
                 };
                 Relation::of(
                     &own,

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     host::status::DigestComparison,
+    state_machine::row_digests,
     types::{MAX_MEMBERS, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{Report, Round},
 };
@@ -346,7 +347,7 @@ impl Rounds {
         let do_releases_differ = other_releases.iter().any(|peer| different.contains(peer));
         let comparison = DigestComparison {
             slot: round.slot,
-            digest: own.digest,
+            digest: row_digests::summary((own.digest, own.rows)),
             equal,
             different,
             is_disputed: self.disputed.is_some(),
@@ -373,7 +374,14 @@ mod tests {
 
     fn report(digest: u64, release: u64, seconds: u64) -> Report {
         let strict = Some(Strict { release, digest });
-        Report { digest, is_stable: false, cost: Duration::from_secs(seconds), strict, basis: None }
+        Report {
+            digest,
+            is_stable: false,
+            cost: Duration::from_secs(seconds),
+            strict,
+            basis: None,
+            rows: None,
+        }
     }
 
     fn leader() -> Rounds {

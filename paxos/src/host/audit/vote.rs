@@ -151,7 +151,7 @@ mod tests {
             let digest = text.as_bytes()[0].into();
             let strict = Some(Strict { release: text.as_bytes()[1].into(), digest });
             let is_stable = !text.contains('!');
-            let plain = Report { digest, is_stable, cost: Duration::ZERO, strict, basis: None };
+            let plain = Report { digest, is_stable, cost: Duration::ZERO, strict, basis: None, rows: None };
             let signed = plain.with_basis(text.contains('+'), text.contains('^'));
             (StorageId(1 + u64::from(text.contains('x'))), if text.contains('?') { plain } else { signed })
         };

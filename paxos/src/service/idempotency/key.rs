@@ -10,7 +10,10 @@ use std::{format, time::Duration};
 
 use bytes::Bytes;
 
-use crate::{cause::UnavailableCause, service::error::Error};
+use crate::{
+    cause::UnavailableCause,
+    service::error::{Error, KEY_REUSED},
+};
 
 const PREFIX: &[u8] = b"\x85\xef\x1b";
 const DEFAULT_RETENTION_SECONDS: u32 = 3_600;
@@ -112,7 +115,7 @@ impl Refusal {
 
     pub(in crate::service) fn check(reply: &[u8]) -> Result<(), Error> {
         match reply {
-            [0xff, 0] => Err(Error::Rejected("its idempotency key has been used for another command".into())),
+            [0xff, 0] => Err(Error::Rejected(KEY_REUSED.into())),
             [0xff, 1] => Err(Error::unavailable(
                 UnavailableCause::TooManyKeys,
                 "it retains too many idempotency keys; wait until some expire",

@@ -48,7 +48,7 @@ impl Sample {
     /// The digests decide, because one that the service computes itself may omit a part of the state on purpose.
     pub(super) fn difference(&self, other: &Self) -> Option<String> {
         let [one, two] = [self.digests, other.digests];
-        let is_equal = one.portable == two.portable
+        let is_equal = one.agrees_with(&two)
             && (one.strict == two.strict || one.scheme != two.scheme)
             && (one.epoch.is_none() || self.places == other.places);
         if is_equal {

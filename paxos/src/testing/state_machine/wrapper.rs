@@ -110,7 +110,7 @@ fn check_persistent(database: &mut dyn Persistent, probe: &Probe) -> [(&'static 
         // A wrapper that was written for release 0.2.5 lacks it, and must still pass.
         (
             "Persistent::file_check",
-            !cfg!(test) || database.file_check().is_some_and(|check| check().is_err()),
+            !cfg!(test) || database.file_check().is_some_and(|files| files.check().is_err()),
         ),
     ]
 }
@@ -266,7 +266,7 @@ impl Persistent for Probe {
     }
 
     /// It passes at first, so that checkpoints succeed.
-    fn file_check(&mut self) -> Option<FileCheck> {
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
         let is_lost = self.state().is_reopened;
         Some(Box::new(move || if is_lost { Err(io::ErrorKind::NotFound.into()) } else { Ok(()) }))
     }

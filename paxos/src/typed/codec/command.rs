@@ -19,11 +19,11 @@ use super::{
 pub(in crate::typed) fn write_command<C: Serialize + DeserializeOwned>(
     command: &C,
 ) -> Result<(Bytes, C), Fault> {
-    let written = Encoding::of(command, 0)?;
+    let written = <Encoding>::of(command, 0)?;
     let read_back = read_command(&written.output.0)?;
     // The order of a hashed collection changes.
     let is_same = discriminant(command) == discriminant(&read_back)
-        && (Encoding::of(&read_back, written.output.0.len())?.proves_equality(&written)
+        && (<Encoding>::of(&read_back, written.output.0.len())?.proves_equality(&written)
             || super::digest(command, SHALLOW)? == super::digest(&read_back, SHALLOW)?);
     if !is_same {
         return Err(Fault::new(
@@ -32,6 +32,11 @@ pub(in crate::typed) fn write_command<C: Serialize + DeserializeOwned>(
         ));
     }
     Ok((written.output.0.into_bytes(), read_back))
+}
+
+/// The bytes of [`write_command`], with the elements of each hash set sorted.
+pub(in crate::typed) fn write_canonical_command(command: &impl Serialize) -> Result<Bytes, Fault> {
+    Ok(Encoding::<true>::of(command, 0)?.output.0.into_bytes())
 }
 
 pub(in crate::typed) fn read_command<C: DeserializeOwned>(bytes: &[u8]) -> Result<C, Fault> {
@@ -44,13 +49,13 @@ pub(super) fn read_with_ciborium<C: DeserializeOwned>(mut bytes: &[u8]) -> Resul
     if bytes.is_empty() { Ok(command) } else { Err(Fault::new("bytes follow the command")) }
 }
 
-struct Encoding {
+struct Encoding<const SORTS_SETS: bool = false> {
     output: Output<Buffer>,
     /// A `Some(None)` was written like `None`.
     is_ambiguous: bool,
 }
 
-impl Encoding {
+impl<const SORTS_SETS: bool> Encoding<SORTS_SETS> {
     #[inline]
     fn of(command: &impl Serialize, capacity: usize) -> Result<Self, Fault> {
         let mut this = Self { output: Output(Buffer::with_capacity(capacity)), is_ambiguous: false };
@@ -64,7 +69,9 @@ impl Encoding {
     }
 }
 
-impl Sink for Encoding {
+impl<const SORTS_SETS: bool> Sink for Encoding<SORTS_SETS> {
+    const SORTS_SETS: bool = SORTS_SETS;
+
     #[inline(always)]
     fn item(&mut self, mut item: Header) -> io::Result<()> {
         if item == UNDEFINED {

@@ -16,6 +16,8 @@ pub(super) struct Digest<const STRICT: bool = false> {
     order: Order,
     open: Vec<Level>,
     hash: u64,
+    /// The items whose position has counted.
+    pub(super) ordered_items: u64,
 }
 
 /// An array, map or tag that is still open.
@@ -54,6 +56,7 @@ impl<const STRICT: bool> Digest<STRICT> {
         }
         if STRICT && level.order == Order::Significant {
             level.hash = mix(level.hash, hash);
+            self.ordered_items += 1;
         } else if !level.is_map {
             level.hash = level.hash.wrapping_add(mix(hash, 1));
         } else if let Some(key) = level.key.take() {
@@ -79,10 +82,10 @@ impl<const STRICT: bool> Digest<STRICT> {
     }
 }
 
-const ARRAY: u64 = 4;
-const MAP: u64 = 5;
+pub(super) const ARRAY: u64 = 4;
+pub(super) const MAP: u64 = 5;
 /// The hashes of 0, `false`, null, 0.0, and an empty string, array and map.
-const EMPTY: [u64; 7] = [
+pub(super) const EMPTY: [u64; 7] = [
     mix(10, 0),
     mix(12, 20),
     mix(12, 22),
@@ -124,6 +127,7 @@ impl<const STRICT: bool> Sink for Digest<STRICT> {
         let Some(level) = self.open.last_mut() else { return Ok(()) };
         let hashes = numbers.iter().map(|number| mix(10, (*number).into()));
         level.hash = if STRICT && level.order == Order::Significant {
+            self.ordered_items += numbers.len() as u64;
             hashes.fold(level.hash, mix)
         } else {
             hashes.fold(level.hash, |sum, hash| sum.wrapping_add(mix(hash, 1)))
@@ -136,6 +140,7 @@ impl<const STRICT: bool> Sink for Digest<STRICT> {
 
 impl<S: Sink> Sink for &mut S {
     const NEEDS_ORDER: bool = S::NEEDS_ORDER;
+    const SORTS_SETS: bool = S::SORTS_SETS;
 
     fn order(&mut self, order: Order) {
         (**self).order(order);

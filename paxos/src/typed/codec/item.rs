@@ -124,6 +124,8 @@ fn read_uncommon_header(from: impl Read) -> io::Result<Header> {
 /// Receives the items of a serialized value.
 pub(super) trait Sink {
     const NEEDS_ORDER: bool = false;
+    /// Whether the elements of a hash set arrive in the order of their encodings.
+    const SORTS_SETS: bool = false;
 
     /// With `NEEDS_ORDER`, this precedes the header of each array and map.
     fn order(&mut self, _: Order) {}

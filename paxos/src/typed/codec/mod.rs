@@ -18,6 +18,7 @@ mod command;
 mod copy;
 mod digest;
 mod fault;
+mod hashes;
 mod item;
 mod order;
 mod places;
@@ -30,10 +31,12 @@ use std::{io, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::fault::Fault;
+pub use self::hashes::Hashes;
 pub(super) use self::{
     buffer::Buffer,
-    command::{read_command, write_command},
+    command::{read_command, write_canonical_command, write_command},
     copy::copy,
+    hashes::hashes,
 };
 use self::{digest::Digest, places::Places, reader::Reader, slice::Dialect, writer::Writer};
 use crate::state_machine::Visit;
@@ -89,11 +92,12 @@ pub(super) fn digest(value: &impl Serialize, levels: usize) -> Result<u64, Fault
     Ok(digest.finish())
 }
 
-/// The [`digest()`] of a state, and one in which [order] counts.
-pub(super) fn both_digests(state: &impl Serialize) -> Result<(u64, u64), Fault> {
+/// The [`digest()`] of a state, one in which [order] counts, and the number of items in which it does.
+pub(super) fn both_digests(state: &impl Serialize) -> Result<(u64, u64, u64), Fault> {
     let mut both = <(Digest, Digest<true>)>::default();
     Writer::tracking(state, &mut both, SHALLOW)?;
-    Ok((both.0.finish(), both.1.finish()))
+    let ordered_items = both.1.ordered_items;
+    Ok((both.0.finish(), both.1.finish(), ordered_items))
 }
 
 pub(super) fn encode_with_sparse_digest(value: &impl Serialize) -> Result<(Vec<u8>, u64), Fault> {

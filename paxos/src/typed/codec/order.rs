@@ -128,6 +128,10 @@ impl Tracker {
     }
 }
 
+pub(super) fn is_hash_set<T>() -> bool {
+    collection(type_name::<T>()) == Some("HashSet")
+}
+
 /// The short name of a known collection.
 fn collection(name: &str) -> Option<&str> {
     let name = name.trim_start_matches('&');

@@ -12,7 +12,7 @@ use super::{
     byte,
     fault::Fault,
     item::{FALSE, MAX_NUMBERS, NULL, Output, Sink, TRUE, UNDEFINED, read_header},
-    order::{Order, Stored, Tracker},
+    order::{Order, Stored, Tracker, is_hash_set},
 };
 
 /// The magic names by which ciborium's types mark CBOR tags.
@@ -241,7 +241,11 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         let mut elements = elements.into_iter();
         let (least, most) = elements.size_hint();
         let mut items = self.serialize_seq(most.filter(|most| *most == least))?;
-        if byte::is_byte::<I::Item>() {
+        if S::SORTS_SETS && is_hash_set::<I>() {
+            let mut sorted = Vec::from_iter(elements);
+            sorted.sort_by_cached_key(|element| super::encode(element).ok());
+            sorted.iter().try_for_each(|element| items.put(element))?;
+        } else if byte::is_byte::<I::Item>() {
             items.put_bytes(elements)?;
         } else {
             elements.try_for_each(|element| items.put(&element))?;

@@ -9,6 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use paxos::directory::InUse;
+use paxos_backends::verified_redb::VerifiedFile;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,
 };
@@ -34,6 +35,8 @@ pub struct RedbBlobs {
     path: PathBuf,
     database: Database,
     file: File,
+    /// Between the database and `file`.
+    verified: VerifiedFile,
     /// `None` in tests without a file.
     in_use: Option<InUse>,
 }
@@ -50,9 +53,12 @@ impl RedbBlobs {
     }
 
     fn with_file(file: File, path: PathBuf, cache_bytes: usize) -> io::Result<Self> {
-        let database =
-            io(|| Ok(Database::builder().set_cache_size(cache_bytes).create_with_backend(file.clone())?))?;
-        let store = Self { in_use: InUse::new(path.clone()).ok(), path, database, file };
+        let verified = VerifiedFile::new(file.clone(), &path)?;
+        let database = io(|| {
+            Ok(Database::builder().set_cache_size(cache_bytes).create_with_backend(verified.clone())?)
+        });
+        let database = verified.check().and(database)?;
+        let store = Self { in_use: InUse::new(path.clone()).ok(), path, database, file, verified };
         // Creates the tables.
         store.write(|_, _| Ok(()))?;
         Ok(store)
@@ -153,9 +159,9 @@ impl BlobStore for RedbBlobs {
         self.in_use.as_ref().map_or(Ok(()), |file| file.check(1))
     }
 
-    /// Only reports a failed write, after which the store must be reopened.
+    /// Only reports a damaged page, or a failed write, after which the store must be reopened.
     fn reclaim(&self) -> io::Result<()> {
-        self.file.check()
+        self.verified.check().and_then(|()| self.file.check())
     }
 }
 
@@ -211,6 +217,41 @@ mod tests {
             self.allocate()?;
             self.0.write(offset, data)
         }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_page_in_the_wrong_place_or_with_a_flipped_bit_is_never_an_answer() {
+        let ids: Vec<_> = (0..300).map(|number| BlobId::new(0, number)).collect();
+        let directory = tempfile::tempdir().unwrap();
+        let store = RedbBlobs::open(directory.path()).unwrap();
+        for part in ids.chunks(100) {
+            part.iter().for_each(|id| store.put(&[(*id, &contents(*id, 200))]).unwrap());
+            store.sync().unwrap();
+        }
+        let path = store.path.clone();
+        drop(store);
+        let intact = fs::read(&path).unwrap();
+        let pages: Vec<_> = (4096..intact.len()).step_by(4096).filter(|at| intact[*at] != 0).collect();
+        let mut found = 0;
+        for (&at, is_flip) in pages.iter().flat_map(|at| [(at, true), (at, false)]) {
+            let mut bytes = intact.clone();
+            if is_flip {
+                bytes[at + 2] ^= 1
+            } else {
+                bytes.copy_within(at - 4096..at, at)
+            }
+            fs::write(&path, bytes).unwrap();
+            let verified = RedbBlobs::open(directory.path()).and_then(|store| {
+                assert_eq!(store.list(ids[0], 1_000)?, ids);
+                ids.iter().try_for_each(|id| {
+                    store.get(*id).map(|blob| assert!(blob.unwrap() == contents(*id, 200)))
+                })
+            });
+            assert!(verified.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData));
+            found += usize::from(verified.is_err());
+        }
+        assert!(found > 30);
     }
 
     #[test]

@@ -425,7 +425,7 @@ impl Persistent for Machine {
         self.tier.as_ref().map_or(0, Tier::index_bytes)
     }
 
-    fn file_check(&mut self) -> Option<FileCheck> {
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
         Some(self.tier.as_ref()?.disk().cache().file_check())
     }
 }

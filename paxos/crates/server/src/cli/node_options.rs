@@ -142,8 +142,8 @@ struct StorageOptions {
     /// How many snapshots to keep per group
     #[arg(long, env = "PROGRAM_SNAPSHOT_KEEP", default_value_t = 2)]
     snapshot_keep: u16,
-    /// The read rate of the background scrub, which finds corrupt log entries and repairs them from other
-    /// nodes; 0: no scrub
+    /// The read rate of the background scrub, which finds damage in logs and key-value states, and repairs it
+    /// from other nodes; 0: no scrub
     #[arg(long, env = "PROGRAM_SCRUB_BYTES_PER_SECOND", default_value_t = 1 << 20)]
     scrub_bytes_per_second: u64,
     /// How often the scrub reads all logs

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use paxos::{ApplyCommand, Chosen, GroupId, Slot, StateMachine};
+use paxos::{ApplyCommand, Chosen, GroupId, Slot, StateMachine, comparison::Digests};
 
 use crate::{
     archive::{Anachronism, Base, Digest, Entries, Entry, History, Plan},
@@ -291,11 +291,9 @@ impl<M: Machines> Replay<M> {
         frozen.map(|frozen| frozen.compute(&|| false)).transpose().context("cannot compute a digest")
     }
 
-    /// SQLite's digest covers only changes, so it also matches if a row has differed all along.
-    fn is_digest_incomplete(&mut self) -> Result<bool> {
+    fn digests(&mut self) -> Result<Option<Digests>> {
         let frozen = M::machine(&mut self.opened).freeze_digest();
-        let digests = frozen.map(|frozen| frozen.compute_all(&|| false)).transpose();
-        Ok(digests.context("cannot compute a digest")?.is_none_or(|digests| digests.is_incomplete()))
+        frozen.map(|frozen| frozen.compute_all(&|| false)).transpose().context("cannot compute a digest")
     }
 
     fn apply(&mut self, skipped: Vec<ApplyCommand>) -> Result<()> {
@@ -341,9 +339,11 @@ impl<M: Machines> Replay<M> {
         }
         let Some(actual) = self.digest()? else { return Ok(()) };
         self.next_comparison = Some(due + 10 * began.elapsed().saturating_sub(CHEAP_DIGEST));
-        if actual == recorded.value {
+        // Release 0.2.5 has recorded another digest for a key-value state.
+        if actual == recorded.value || self.digests()?.is_some_and(|all| all.includes(recorded.value)) {
             self.reached.matched += 1;
-            if self.reached.disputed.is_some() && !self.is_digest_incomplete()? {
+            // SQLite's digest covers only changes, so it also matches if a row has differed all along.
+            if self.reached.disputed.is_some() && self.digests()?.is_some_and(|all| !all.is_incomplete()) {
                 self.reached.disputed = None;
             }
             let difference = self.reached.difference.take();

@@ -342,15 +342,15 @@ fn snapshot_of(machine: &dyn StateMachine) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Compares the digests that all releases share, which ignore the order of collections.
+/// Compares the digests that all releases share, which ignore the order in a state in memory.
 async fn compare(cluster: &Cluster<impl Service>) -> Checked {
     let (_, digests) = inspect_all(cluster, |machine| {
-        machine.freeze_digest().map(|source| source.compute(&|| false)).transpose().ok()
+        machine.freeze_digest().map(|source| source.compute_all(&|| false)).transpose().ok()
     })
     .await?;
-    match digests.into_iter().flatten().collect::<BTreeSet<_>>().len() {
-        0 => Err("the service has no digest, so its replicas cannot be compared".into()),
-        1 => Ok(()),
+    match &*digests.into_iter().flatten().collect::<Vec<_>>() {
+        [] => Err("the service has no digest, so its replicas cannot be compared".into()),
+        all if all.iter().all(|one| all.iter().all(|other| one.agrees_with(other))) => Ok(()),
         _ => Err("the replicas' states differ. Until the new version is active, both releases must execute each command \
                   alike and serialize the same state; check `version_of`, and `skip_serializing_if` on new fields"
             .into()),

@@ -1,6 +1,12 @@
 //! One suite for every kind of state.
 
-use std::{fmt::Debug, fs, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    fmt::Debug,
+    fs,
+    sync::Mutex,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use paxos::{
@@ -11,6 +17,7 @@ use paxos::{
 };
 use paxos_server::{
     Config, Server, kv,
+    sql::sqlx,
     testing::{Cluster, DiskWorkload, Release, SqlWorkload, check_upgrade},
 };
 use paxos_testkit::{Host, free_ports, has_tool, search};
@@ -38,9 +45,8 @@ async fn in_a_cluster<
     let repeats =
         (0..9).map(|index| cluster.replica(1 + index % 3).handle().call_with_key(key("a"), &Add(1)));
     assert!(join_all(repeats).await.iter().all(|reply| *reply == Ok(Ok(1))));
-    assert!(
-        matches!(handle.call_with_key(key("a"), &Add(2)).await, Err(Error::Rejected(why)) if why.contains("another command"))
-    );
+    let reused = handle.call_with_key(key("a"), &Add(2)).await.unwrap_err();
+    assert!(matches!(reused, Error::Rejected(_)) && reused.is_key_reused());
     handle.call(&Arm).await.unwrap().unwrap();
     assert_eq!(handle.wait_for(&(), |total| *total > 100).await, Ok(101));
     for command in [Add(1), Arm, Fire] {
@@ -214,6 +220,72 @@ fn each_state_on_disk_runs_in_the_simulator() {
         }
         assert_eq!(sim::run(seed, &options, &SqlWorkload::<InSqlite>::new(command, |_| ())).failure, None);
     }
+}
+
+/// Its commands stay below the interval of checkpoints, which would delete the replies too.
+async fn leaves_only_the_last_reply<S: Service<Command = Command>>(cluster: &Cluster<S>) {
+    let handle = cluster.replica(1).handle();
+    for text in ["a", "b", "c"] {
+        handle.call_with_key(key(text).retained_for(Duration::ZERO), &Add(1)).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    handle.call_with_key(key("last"), &Add(1)).await.unwrap();
+    handle.call(&Add(1)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_reply_leaves_the_database_when_its_key_has_expired() {
+    let cluster = Cluster::<paxos_server::sql::SqlMachine<InSqlite>>::start_sql().await;
+    leaves_only_the_last_reply(&cluster).await;
+    let count = async |file: &mut sqlx::SqliteConnection| {
+        sqlx::query_scalar::<_, i64>("SELECT count(*) FROM paxos_replies").fetch_one(file).await
+    };
+    assert_eq!(cluster.sql_replica(1).database().read(count).await.unwrap(), 1);
+
+    static REPLIES: Mutex<BTreeSet<Vec<u8>>> = Mutex::new(BTreeSet::new());
+    struct Observed(Box<dyn kv::Engine>);
+    impl kv::Engine for Observed {
+        fn view(&self) -> std::io::Result<Box<dyn kv::EngineView>> {
+            self.0.view()
+        }
+
+        fn commit(&self, batch: &[(&[u8], Option<&[u8]>)]) -> std::io::Result<()> {
+            let replies = batch.iter().filter(|(key, value)| key.starts_with(b"\0reply") && value.is_some());
+            REPLIES.lock().unwrap().extend(replies.map(|(key, _)| key.to_vec()));
+            self.0.commit(batch)
+        }
+    }
+    static ENGINE: kv::EnginePlugin =
+        kv::EnginePlugin::new("observed", |directory| Ok(Box::new(Observed((kv::REDB.open)(directory)?))));
+    let cluster = Cluster::start_with(|directory| kv::open::<InEngine>(directory, &ENGINE)).await;
+    leaves_only_the_last_reply(&cluster).await;
+    cluster.replica(1).group().save_snapshot().await.unwrap();
+    assert_eq!(REPLIES.lock().unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn replicas_differ_if_a_stored_list_has_another_order() {
+    struct Shuffling;
+    impl kv::KvService for Shuffling {
+        type Command = ();
+        type Reply = ();
+        type Rejection = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(tx: &mut kv::Transaction, (): ()) -> kv::Outcome<Self> {
+            let list = Vec::from_iter((0..50).collect::<HashSet<u8>>());
+            Ok(tx.put(kv::Table::new("list"), &(), &list)?)
+        }
+
+        fn query(_: &kv::View, (): ()) -> Result<(), kv::Fault> {
+            Ok(())
+        }
+    }
+    let cluster = Cluster::start_with(|directory| kv::open::<Shuffling>(directory, &kv::MEMORY)).await;
+    cluster.stop_comparing();
+    cluster.handle().call(&()).await.unwrap().unwrap();
+    assert_eq!(cluster.replica(1).group().differences().await.unwrap().sets.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]

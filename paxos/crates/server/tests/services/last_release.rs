@@ -207,3 +207,38 @@ fn the_clients_of_either_release_reach_the_shards_of_a_sqlite_service() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs tools"]
+fn the_replicas_of_a_key_value_state_stay_equal_through_an_upgrade_and_a_rollback() {
+    let Some((mut cluster, steps)) = released("store", LAST).filter(|_| has_tool("curl")) else { return };
+    let url = format!("file://{}", cluster.path("archive").display());
+    let flags = |node| format!("--archive {url} --state-engine {}", ["leveldb", "redb", "leveldb"][node - 1]);
+    (1..=3).for_each(|node| cluster.start(node, &format!("{} {}", cluster.members(), flags(node))));
+    cluster.wait_until_healthy();
+    let write = |cluster: &Cluster, node, step: usize| {
+        let header = format!("Idempotency-Key: {step}");
+        let flags = ["-X", "PUT", "-d", &step.to_string(), "-H", &header];
+        eventually(" 200", || cluster.curl(&cluster.listen(node), &format!("/keys/{}", step % 4), &flags))
+    };
+    let mut replies = Vec::new();
+    let again = steps[..3].to_vec();
+    for (step, (node, program)) in steps.into_iter().chain(again).enumerate() {
+        replies.push(write(&cluster, node, step));
+        if step % 2 == 0 {
+            cluster.stop(node)
+        } else {
+            cluster.kill(node)
+        }
+        cluster.program = program;
+        cluster.start(node, &flags(node));
+        cluster.wait_until_healthy();
+        assert_eq!((0..=step).map(|step| write(&cluster, node, step)).collect::<Vec<_>>(), replies);
+        eventually("(0, ", || format!("{:?}", cluster.run(&cluster.remote("member diff"))));
+    }
+    for node in 1..=3 {
+        assert_eq!(cluster.get(node, "/keys"), r#"[["0","8"],["1","5"],["2","6"],["3","7"]] 200"#);
+        assert!(!cluster.log(node).contains("differs"), "{}", cluster.log(node));
+    }
+    eventually("The replay matches", || cluster.run(&format!("archive verify {url}")).1);
+}

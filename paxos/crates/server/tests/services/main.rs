@@ -5,6 +5,7 @@ mod application;
 mod archive_disputes;
 mod automatic;
 mod causes;
+mod changes;
 mod command_line;
 mod coordination;
 #[path = "../../examples/coordinator/state.rs"]

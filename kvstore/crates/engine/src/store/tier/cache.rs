@@ -550,7 +550,7 @@ impl Cache {
         ids.chunks(DELETE_BLOBS).try_for_each(|ids| self.count_write(guarded(|| self.blobs.delete(ids))))
     }
 
-    pub(crate) fn file_check(&self) -> paxos::FileCheck {
+    pub(crate) fn file_check(&self) -> Box<dyn paxos::FileCheck> {
         let blobs = Arc::downgrade(&self.blobs);
         Box::new(move || blobs.upgrade().map_or(Ok(()), |blobs| guarded(|| blobs.check_files())))
     }

@@ -251,7 +251,7 @@ impl DigestSource for Diverged {
     }
 
     fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
-        Ok(Digests { declines_repair: false, ..self.0.compute_all(cancelled)?.map(|digest| !digest) })
+        Ok(Digests { declines_repair: false, ..self.0.compute_all(cancelled)?.map_each(|digest| !digest) })
     }
 }
 

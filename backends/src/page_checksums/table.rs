@@ -1,4 +1,4 @@
-//! The file of checksums: a [`Header`] with its hash, and then each page's checksum and its complement, all
+//! The file of checksums: a header, and then each page's checksum and its complement, all
 //! little-endian. Anything that is invalid or unreadable counts as unknown, so damage here is not blamed on the database.
 
 use std::{
@@ -12,10 +12,7 @@ use paxos::directory;
 use xxhash_rust::xxh64::xxh64;
 
 use super::positioned::{read_at, write_at};
-use crate::sql::files;
 
-/// Seeds the hash of the header, so that a file in any other format is computed again.
-const FORMAT: u64 = 1;
 const HEADER_BYTES: u64 = 56;
 const ENTRY_BYTES: u64 = 8;
 /// The entries are read and cached in blocks of 4 KiB.
@@ -25,58 +22,29 @@ const CACHED_BLOCKS: u32 = 2048;
 
 /// One version of a page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Page {
+pub(crate) struct Page {
     /// From 1.
-    pub(super) number: u32,
-    pub(super) checksum: u32,
+    pub(crate) number: u32,
+    pub(crate) checksum: u32,
 }
 
 impl Page {
-    pub(super) fn new(number: u32, content: &[u8]) -> Self {
+    pub(crate) fn new(number: u32, content: &[u8]) -> Self {
         Self { number, checksum: xxh64(content, number.into()) as u32 }
     }
 
-    pub(super) const fn from_bytes(bytes: [u8; 8]) -> Self {
+    pub(crate) const fn from_bytes(bytes: [u8; 8]) -> Self {
         let word = u64::from_le_bytes(bytes);
         Self { number: word as u32, checksum: (word >> 32) as u32 }
     }
 
-    pub(super) fn to_bytes(self) -> [u8; 8] {
+    pub(crate) fn to_bytes(self) -> [u8; 8] {
         (u64::from(self.checksum) << 32 | u64::from(self.number)).to_le_bytes()
     }
 }
 
-/// Identifies a commit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::sql) struct Commit {
-    pub(in crate::sql) applied: u64,
-    pub(in crate::sql) digest: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Header {
-    /// The entries describe the database as it was when the WAL got this salt. Zero for an empty WAL.
-    pub(super) salt: u64,
-    /// A durable commit whose pages a checkpoint may have copied into the database.
-    pub(super) copied: Commit,
-    pub(super) checkpoint: Checkpoint,
-    /// The last damaged page. It outlives the entries, which are lost if an operator inspects the database.
-    pub(super) damaged: Page,
-}
-
-/// How far checkpoints have got since the WAL was reset.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Checkpoint {
-    #[default]
-    None,
-    /// Without its WAL, the database is consistent only if it has the [copied](Header::copied) commit.
-    Started,
-    /// Without its WAL, the database may have only some pages of a commit.
-    Writing,
-}
-
 #[derive(Debug)]
-pub(super) struct Table {
+pub(crate) struct Table {
     file: File,
     /// Direct-mapped. A block is loaded under its lock, and evicted after every write to it, even a failed one.
     cache: Vec<Mutex<Option<Block>>>,
@@ -90,35 +58,26 @@ struct Block {
 }
 
 impl Table {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
-        directory::create(files::parent(path))?;
-        let file = directory::private().read(true).write(true).create(true).truncate(false).open(path)?;
-        Ok(Self { file, cache: (0..CACHED_BLOCKS).map(|_| Mutex::default()).collect() })
+    pub(crate) fn new(file: File) -> Self {
+        Self { file, cache: (0..CACHED_BLOCKS).map(|_| Mutex::default()).collect() }
     }
 
-    pub(super) fn header(&self) -> Option<Header> {
-        let mut words = [[0; 8]; 7];
-        read_at(&self.file, words.as_flattened_mut(), 0).ok()?;
-        let [salt, applied, digest, checkpoint, number, checksum, hash] = words.map(u64::from_le_bytes);
-        (hash == xxh64(words[..6].as_flattened(), FORMAT)).then_some(Header {
-            salt,
-            copied: Commit { applied, digest },
-            checkpoint: *[Checkpoint::None, Checkpoint::Started, Checkpoint::Writing]
-                .get(checkpoint as usize)?,
-            damaged: Page { number: number as u32, checksum: checksum as u32 },
-        })
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        path.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), directory::create)?;
+        directory::private().read(true).write(true).create(true).truncate(false).open(path).map(Self::new)
     }
 
-    pub(super) fn set_header(&self, header: Header) -> io::Result<()> {
-        let Header { salt, copied, checkpoint, damaged: Page { number, checksum } } = header;
-        let mut words =
-            [salt, copied.applied, copied.digest, checkpoint as u64, number.into(), checksum.into(), 0]
-                .map(u64::to_le_bytes);
-        words[6] = xxh64(words[..6].as_flattened(), FORMAT).to_le_bytes();
-        write_at(&self.file, words.as_flattened(), 0)
+    /// The bytes before the first entry.
+    pub(crate) fn header(&self) -> io::Result<[u8; HEADER_BYTES as usize]> {
+        let mut bytes = [0; _];
+        read_at(&self.file, &mut bytes, 0).map(|()| bytes)
     }
 
-    pub(super) fn get(&self, number: u32) -> Option<Page> {
+    pub(crate) fn set_header(&self, bytes: &[u8]) -> io::Result<()> {
+        write_at(&self.file, bytes, 0)
+    }
+
+    pub(crate) fn get(&self, number: u32) -> Option<Page> {
         let index = number.checked_sub(1)?;
         let block = index / BLOCK_ENTRIES;
         let mut cached = self.cached(block);
@@ -144,7 +103,7 @@ impl Table {
     }
 
     /// Stores the last version of each page.
-    pub(super) fn set(&self, pages: &[Page]) -> io::Result<()> {
+    pub(crate) fn set(&self, pages: &[Page]) -> io::Result<()> {
         let mut pages: Vec<_> = pages.iter().rev().copied().filter(|page| page.number > 0).collect();
         pages.sort_by_key(|page| page.number);
         pages.dedup_by_key(|page| page.number);
@@ -157,11 +116,11 @@ impl Table {
         written
     }
 
-    pub(super) fn pages(&self) -> io::Result<u64> {
+    pub(crate) fn pages(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len().saturating_sub(HEADER_BYTES) / ENTRY_BYTES)
     }
 
-    pub(super) fn truncate(&self, pages: u32) -> io::Result<()> {
+    pub(crate) fn truncate(&self, pages: u32) -> io::Result<()> {
         let truncated = self.file.set_len(end_of(pages));
         for block in 0..CACHED_BLOCKS {
             self.cached(block).take_if(|cached| cached.number >= pages / BLOCK_ENTRIES);
@@ -169,7 +128,7 @@ impl Table {
         truncated
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 }
