@@ -131,11 +131,12 @@ impl Tree {
 
     pub(super) fn commit(&self, batch: &[(&[u8], Option<&[u8]>)]) -> io::Result<()> {
         let levels = self.wait_for_compaction()?;
-        let older: Vec<_> = levels.runs().collect();
         let sequence = self.last_sequence.fetch_add(1, Relaxed) + 1;
         let mut table = None;
         for &(key, value) in batch {
-            if value.is_some() || levels::hide(&older, key)? {
+            if value.is_some()
+                || levels::find(levels.runs(), key, |_, entry| entry.value().is_some())? == Some(true)
+            {
                 let builder = match &mut table {
                     Some(builder) => builder,
                     None => table.insert(self.create_table()?),
@@ -144,7 +145,15 @@ impl Tree {
             }
         }
         let Some(table) = table.map(Builder::finish).transpose()? else { return Ok(()) };
+        let number = table.number;
         self.replace(&[], 0, &[Arc::new(table)])?;
+        // Not earlier, or a compaction would copy the deleted values, and forget that they are waste.
+        let levels = self.levels();
+        let older: Vec<_> =
+            levels.runs().filter(|run| run.first().is_some_and(|it| it.number != number)).collect();
+        let mut deleted = batch.iter().filter(|(_, value)| value.is_none());
+        // The commit is durable, and the next read will report the error.
+        let _ = deleted.try_for_each(|(key, _)| levels::hide(&older, key).map(drop));
         self.directory.wake_compactor();
         Ok(())
     }
