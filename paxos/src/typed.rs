@@ -118,7 +118,8 @@ use crate::{
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a service with typed commands",
     note = "implement `paxos::typed::TypedStateMachine` for it; it must be `Clone`, `Serialize`, \
-            `Deserialize` and `Send` too"
+            `Deserialize` and `Send` too",
+    note = "for a `KvService`, name `KvMachine<{Self}>` instead, and for a `SqlService`, `SqlMachine<{Self}>`"
 )]
 pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A replicated write.

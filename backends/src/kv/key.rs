@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The key of a [`Table`](super::Table): an integer, `bool`, `String`, `Vec<u8>`, `[u8; N]`, `SystemTime`, `()`, or a tuple of up
+use bytes::Bytes;
+
+/// The key of a [`Table`](super::Table): an integer, `bool`, `String`, `Vec<u8>`, `Bytes`, `[u8; N]`, `SystemTime`, `()`, or a tuple of up
 /// to four keys. For a type of your own, forward to one of those.
 pub trait Key: Sized {
     /// Appends bytes that sort like the key, and with which no other key's begin.
@@ -14,6 +16,43 @@ pub trait Key: Sized {
 
 /// A key whose encoding begins with that of a `P`, for [`View::with_prefix`](super::View::with_prefix).
 pub trait StartsWith<P: Key>: Key {}
+
+/// A borrowed form of the key `K`: `&K`, `&str` for a `String`, `&[u8]` for a `Vec<u8>` or `Bytes`, or a tuple of such forms. Integers,
+/// `bool` and `SystemTime` also stand for themselves.
+pub trait AsKey<K> {
+    /// Appends what [`Key::encode`] appends for the key that this stands for.
+    fn encode_key(&self, to: &mut Vec<u8>);
+}
+
+impl<K: Key> AsKey<K> for &K {
+    fn encode_key(&self, to: &mut Vec<u8>) {
+        self.encode(to);
+    }
+}
+
+macro_rules! borrowed_bytes {
+    ($($key:ty: $borrowed:ty),*) => {$(
+        impl AsKey<$key> for &$borrowed {
+            fn encode_key(&self, to: &mut Vec<u8>) {
+                encode_bytes(self.as_ref(), to);
+            }
+        }
+    )*};
+}
+
+borrowed_bytes!(String: str, Vec<u8>: [u8], Bytes: [u8]);
+
+macro_rules! by_value {
+    ($($key:ty)*) => {$(
+        impl AsKey<$key> for $key {
+            fn encode_key(&self, to: &mut Vec<u8>) {
+                self.encode(to);
+            }
+        }
+    )*};
+}
+
+by_value!(u8 u16 u32 u64 u128 i8 i16 i32 i64 i128 bool SystemTime);
 
 impl<const N: usize> Key for [u8; N] {
     fn encode(&self, to: &mut Vec<u8>) {
@@ -78,6 +117,17 @@ impl Key for Vec<u8> {
     }
 }
 
+/// Stored like a `Vec<u8>`.
+impl Key for Bytes {
+    fn encode(&self, to: &mut Vec<u8>) {
+        encode_bytes(self, to);
+    }
+
+    fn decode(from: &mut &[u8]) -> Option<Self> {
+        Vec::decode(from).map(Self::from)
+    }
+}
+
 impl Key for String {
     fn encode(&self, to: &mut Vec<u8>) {
         encode_bytes(self.as_bytes(), to);
@@ -110,7 +160,7 @@ impl Key for () {
 }
 
 macro_rules! tuple {
-    ($($type:ident $index:tt)*) => {
+    ($($type:ident $borrowed:ident $index:tt)*) => {
         impl<$($type: Key),*> Key for ($($type,)*) {
             fn encode(&self, to: &mut Vec<u8>) {
                 $(self.$index.encode(to);)*
@@ -122,12 +172,18 @@ macro_rules! tuple {
         }
 
         impl<$($type: Key),*> StartsWith<A> for ($($type,)*) {}
+
+        impl<$($type, $borrowed: AsKey<$type>),*> AsKey<($($type,)*)> for ($($borrowed,)*) {
+            fn encode_key(&self, to: &mut Vec<u8>) {
+                $(self.$index.encode_key(to);)*
+            }
+        }
     };
 }
 
-tuple!(A 0 B 1);
-tuple!(A 0 B 1 C 2);
-tuple!(A 0 B 1 C 2 D 3);
+tuple!(A W 0 B X 1);
+tuple!(A W 0 B X 1 C Y 2);
+tuple!(A W 0 B X 1 C Y 2 D Z 3);
 
 impl<A: Key, B: Key, C: Key> StartsWith<(A, B)> for (A, B, C) {}
 impl<A: Key, B: Key, C: Key, D: Key> StartsWith<(A, B)> for (A, B, C, D) {}
@@ -148,6 +204,10 @@ mod tests {
                 bytes
             });
             assert_eq!(bytes[0].cmp(&bytes[1]), pair[0].cmp(&pair[1]));
+            let (list, number, text, time) = &pair[0];
+            let mut borrowed = Vec::new();
+            AsKey::<(Bytes, i16, String, SystemTime)>::encode_key(&(&list[..], *number, &text[..], time), &mut borrowed);
+            assert_eq!(borrowed, bytes[0]);
             assert_eq!(Key::decode(&mut &*bytes[0]), Some(pair[0].clone()));
         }
     }

@@ -311,6 +311,14 @@ impl<S: KvService> ParallelReader for Reading<S, Arc<Shared>> {
 
 impl<S: KvService> ReadView for Reading<S, View> {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
-        Ok(Dispatcher::<KvMachine<S>>::query(&query, |query| self.0.run(|view| S::query(view, query)))?)
+        answer::<S>(&mut self.0, &query)
     }
+
+    fn query_if_short(&mut self, query: Bytes) -> Option<Result<Bytes, QueryError>> {
+        self.0.if_short(|view| answer::<S>(view, &query))
+    }
+}
+
+fn answer<S: KvService>(view: &mut View, query: &Bytes) -> Result<Bytes, QueryError> {
+    Ok(Dispatcher::<KvMachine<S>>::query(query, |query| view.run(|view| S::query(view, query)))?)
 }

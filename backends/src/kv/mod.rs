@@ -44,11 +44,11 @@ pub use self::{
     engine::{Engine, EnginePlugin, EngineView, Scan, Visit},
     fault::{Error, Fault},
     import::Import,
-    key::{Key, StartsWith},
+    key::{AsKey, Key, StartsWith},
     machine::{Handle, KvMachine},
     memory::MEMORY,
     selection::open,
     service::{KvService, Outcome},
     transaction::Transaction,
-    view::{Range, Table, View},
+    view::{Keys, Range, Table, View},
 };

@@ -1,8 +1,8 @@
 //! Typed writes, and their rollback.
 
 use std::{
-    mem,
-    ops::Deref,
+    iter, mem,
+    ops::{Deref, RangeBounds},
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
@@ -12,7 +12,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     fault::{Error, Fault, Kind, guarded},
-    key::Key,
+    key::{AsKey, Key},
+    layers::successor,
     record::{self, Header, Sums},
     store::{CHANGE_BYTES, Store},
     view::{Table, View},
@@ -21,6 +22,8 @@ use super::{
 /// Whether a command succeeds depends on these, so they cannot change.
 pub(super) const MAX_VALUE_BYTES: usize = 64 << 20;
 const MAX_COMMAND_BYTES: usize = 256 << 20;
+/// How many keys of a range are read before they are deleted.
+const DELETION_BATCH: usize = 1_024;
 
 /// The changes of one command. It is also a [`View`], which includes them.
 #[derive(Debug)]
@@ -42,6 +45,16 @@ impl Transaction {
         &mut self,
         table: Table<K, V>,
         key: &K,
+        value: &V,
+    ) -> Result<(), Fault> {
+        self.put_by(table, key, value)
+    }
+
+    /// Like [`put`](Self::put), with a borrowed key.
+    pub fn put_by<K, V: Serialize + DeserializeOwned>(
+        &mut self,
+        table: Table<K, V>,
+        key: impl AsKey<K>,
         value: &V,
     ) -> Result<(), Fault> {
         let (key, value, record) = self.view.recorded(|| {
@@ -66,7 +79,33 @@ impl Transaction {
 
     /// Removes `key`, and returns whether it existed.
     pub fn delete<K: Key, V>(&mut self, table: Table<K, V>, key: &K) -> Result<bool, Fault> {
+        self.delete_by(table, key)
+    }
+
+    /// Like [`delete`](Self::delete), with a borrowed key.
+    pub fn delete_by<K, V>(&mut self, table: Table<K, V>, key: impl AsKey<K>) -> Result<bool, Fault> {
         self.change(self.view.recorded(|| table.locate(key))?, None)
+    }
+
+    /// Removes the entries whose keys are in `keys`, and returns their number. It costs as much as deleting each.
+    pub fn delete_range<K: Key, V>(
+        &mut self,
+        table: Table<K, V>,
+        keys: impl RangeBounds<K>,
+    ) -> Result<u64, Fault> {
+        let mut rest = self.view.recorded(|| table.locate_range(keys))?;
+        let mut count = 0;
+        loop {
+            let mut cursor = self.view.cursor(rest.clone());
+            let entries = iter::from_fn(|| guarded(|| cursor.next(false)).transpose());
+            let keys = entries.take(DELETION_BATCH).map(|entry| Ok(entry?.0.to_vec()));
+            let batch: Vec<_> = self.view.recorded(|| keys.collect())?;
+            let Some(last) = batch.last() else { return Ok(count) };
+            rest.start = successor(last.clone());
+            for key in batch {
+                count += u64::from(self.change(key, None)?);
+            }
+        }
     }
 
     fn change(&mut self, key: Vec<u8>, record: Option<Bytes>) -> Result<bool, Fault> {

@@ -1,7 +1,7 @@
 //! Typed reads.
 
 use std::{
-    cell::{OnceCell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     fmt,
     marker::PhantomData,
     ops::{self, Bound, RangeBounds},
@@ -10,19 +10,23 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::typed::stored;
+use paxos::{QueryError, typed::stored};
 use serde::de::DeserializeOwned;
 
 use super::{
     base::Base,
     fault::{Fault, Kind, guarded},
-    key::{Key, StartsWith},
+    key::{AsKey, Key, StartsWith},
     layers::{Cursor, Layer, Layers, Source, successor},
     record,
     store::Shared,
 };
 
 const MAX_KEY_BYTES: usize = 16 << 10;
+/// The cost of a read, in addition to its bytes.
+const ROW_COST: usize = 1 << 10;
+/// A short query reads up to a thousand small rows, or a megabyte.
+const SHORT_COST: usize = 1 << 20;
 
 /// A named, ordered map from `K` to `V`. Declare it as a constant; it needs no creation.
 ///
@@ -46,9 +50,9 @@ impl<K, V> Table<K, V> {
         Self { name, types: PhantomData }
     }
 
-    pub(super) fn locate(self, key: &impl Key) -> Result<Vec<u8>, Fault> {
+    pub(super) fn locate<P>(self, key: impl AsKey<P>) -> Result<Vec<u8>, Fault> {
         let mut bytes = [self.name.as_bytes(), &[0]].concat();
-        key.encode(&mut bytes);
+        key.encode_key(&mut bytes);
         let length = bytes.len() - self.name.len() - 1;
         if length > MAX_KEY_BYTES {
             return Err(Kind::Refused.because(format!(
@@ -57,6 +61,22 @@ impl<K, V> Table<K, V> {
             )));
         }
         Ok(bytes)
+    }
+
+    pub(super) fn locate_range(self, keys: impl RangeBounds<K>) -> Result<ops::Range<Vec<u8>>, Fault>
+    where
+        K: Key,
+    {
+        let start = match keys.start_bound() {
+            Bound::Included(key) => self.locate::<K>(key)?,
+            Bound::Excluded(key) => successor(self.locate::<K>(key)?),
+            Bound::Unbounded => self.locate(&())?,
+        };
+        Ok(start..match keys.end_bound() {
+            Bound::Included(key) => successor(self.locate::<K>(key)?),
+            Bound::Excluded(key) => self.locate::<K>(key)?,
+            Bound::Unbounded => starting_with(self.locate(&())?).end,
+        })
     }
 
     fn undecodable(self, what: &str) -> Fault {
@@ -83,6 +103,8 @@ pub struct View {
     pub(super) pending: [Layer; 2],
     /// The last row that was found in `base`, because a write reads the row that it replaces.
     last_found: RefCell<(Vec<u8>, Bytes)>,
+    /// What a short query may still cost.
+    budget: Cell<Option<usize>>,
     fault: OnceCell<Fault>,
 }
 
@@ -95,32 +117,33 @@ impl View {
             buffered,
             pending: Default::default(),
             last_found: RefCell::default(),
+            budget: Cell::new(None),
             fault: OnceCell::new(),
         })
     }
 
     /// The value of `key`.
     pub fn get<K: Key, V: DeserializeOwned>(&self, table: Table<K, V>, key: &K) -> Result<Option<V>, Fault> {
+        self.get_by(table, key)
+    }
+
+    /// Like [`get`](Self::get), with a borrowed key such as `"ann"` or `(7, name.as_str())`.
+    pub fn get_by<K, V: DeserializeOwned>(
+        &self,
+        table: Table<K, V>,
+        key: impl AsKey<K>,
+    ) -> Result<Option<V>, Fault> {
         self.recorded(|| {
             let key = table.locate(key)?;
-            self.read(&key)?.map(|record| table.value(&key, &record)).transpose()
+            let record = self.read(&key)?;
+            self.charge(record.as_ref().map_or(0, Bytes::len))?;
+            record.map(|record| table.value(&key, &record)).transpose()
         })
     }
 
     /// The entries whose keys are in `keys`, such as `..` or `from..to`. `.rev()` begins with the highest.
     pub fn range<K: Key, V>(&self, table: Table<K, V>, keys: impl RangeBounds<K>) -> Range<'_, K, V> {
-        self.iterate(table, || {
-            let start = match keys.start_bound() {
-                Bound::Included(key) => table.locate(key)?,
-                Bound::Excluded(key) => successor(table.locate(key)?),
-                Bound::Unbounded => table.locate(&())?,
-            };
-            Ok(start..match keys.end_bound() {
-                Bound::Included(key) => successor(table.locate(key)?),
-                Bound::Excluded(key) => table.locate(key)?,
-                Bound::Unbounded => starting_with(table.locate(&())?).end,
-            })
-        })
+        self.iterate(table, || table.locate_range(keys))
     }
 
     /// The entries whose keys are tuples that begin with the element, or the tuple of elements, `prefix`.
@@ -129,7 +152,7 @@ impl View {
         table: Table<K, V>,
         prefix: &P,
     ) -> Range<'_, K, V> {
-        self.iterate(table, || table.locate(prefix).map(starting_with))
+        self.iterate(table, || table.locate::<P>(prefix).map(starting_with))
     }
 
     fn iterate<K, V>(
@@ -163,6 +186,26 @@ impl View {
             [&*self.base as &dyn Source].into_iter().chain(self.buffered.sources()).chain(pending).collect(),
             keys,
         )
+    }
+
+    /// Runs `query`, and returns `None` if it has cost more than a short one.
+    pub(super) fn if_short<T>(
+        &mut self,
+        query: impl FnOnce(&mut Self) -> Result<T, QueryError>,
+    ) -> Option<Result<T, QueryError>> {
+        self.budget.set(Some(SHORT_COST));
+        let answer = query(self);
+        (self.budget.take() != Some(0) || answer.is_ok()).then_some(answer)
+    }
+
+    /// The read that exhausts the budget still succeeds.
+    fn charge(&self, bytes: usize) -> Result<(), Fault> {
+        match self.budget.get() {
+            None => {}
+            Some(0) => return Err(Kind::Revoked.because("the query is long, and will run again")),
+            Some(left) => self.budget.set(Some(left.saturating_sub(ROW_COST + bytes))),
+        }
+        Ok(())
     }
 
     /// Runs `access`, unless an earlier one has failed.
@@ -203,12 +246,25 @@ pub struct Range<'a, K, V> {
     cursor: Option<Cursor<'a>>,
 }
 
-impl<K: Key, V: DeserializeOwned> Range<'_, K, V> {
-    fn step(&mut self, is_reverse: bool) -> Option<Result<(K, V), Fault>> {
+/// The keys of a [`Range`].
+pub struct Keys<'a, K, V>(Range<'a, K, V>);
+
+impl<'a, K: Key, V> Range<'a, K, V> {
+    /// Returns the keys alone. The values are not decoded, although the engine reads them.
+    pub fn keys(self) -> Keys<'a, K, V> {
+        Keys(self)
+    }
+
+    fn step<T>(
+        &mut self,
+        is_reverse: bool,
+        decode: fn(Table<K, V>, &[u8], &[u8]) -> Result<T, Fault>,
+    ) -> Option<Result<(K, T), Fault>> {
         let cursor = self.cursor.as_mut()?;
         let entry = self.view.recorded(|| {
             let Some((key, record)) = guarded(|| cursor.next(is_reverse))? else { return Ok(None) };
-            let value = self.table.value(&key, &record)?;
+            self.view.charge(record.len())?;
+            let value = decode(self.table, &key, &record)?;
             let mut rest = key.get(self.table.name.len() + 1..).unwrap_or_default();
             let key = K::decode(&mut rest)
                 .filter(|_| rest.is_empty())
@@ -224,6 +280,31 @@ impl<K: Key, V: DeserializeOwned> Iterator for Range<'_, K, V> {
     type Item = Result<(K, V), Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        self.step(false, Table::value)
+    }
+
+    fn last(mut self) -> Option<Self::Item> {
+        self.step(true, Table::value)
+    }
+}
+
+impl<K: Key, V: DeserializeOwned> DoubleEndedIterator for Range<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.step(true, Table::value)
+    }
+}
+
+impl<K: Key, V> Keys<'_, K, V> {
+    fn step(&mut self, is_reverse: bool) -> Option<Result<K, Fault>> {
+        let entry = self.0.step(is_reverse, |_, key, record| record::parse(key, record).map(drop))?;
+        Some(entry.map(|(key, ())| key))
+    }
+}
+
+impl<K: Key, V> Iterator for Keys<'_, K, V> {
+    type Item = Result<K, Fault>;
+
+    fn next(&mut self) -> Option<Self::Item> {
         self.step(false)
     }
 
@@ -232,7 +313,7 @@ impl<K: Key, V: DeserializeOwned> Iterator for Range<'_, K, V> {
     }
 }
 
-impl<K: Key, V: DeserializeOwned> DoubleEndedIterator for Range<'_, K, V> {
+impl<K: Key, V> DoubleEndedIterator for Keys<'_, K, V> {
     fn next_back(&mut self) -> Option<Self::Item> {
         self.step(true)
     }
@@ -261,5 +342,11 @@ impl fmt::Debug for View {
 impl<K, V> fmt::Debug for Range<'_, K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Range").field(&self.table).finish()
+    }
+}
+
+impl<K, V> fmt::Debug for Keys<'_, K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Keys").field(&self.0.table).finish()
     }
 }

@@ -509,11 +509,18 @@ impl<S: SqlService> ParallelReader for Reading<S, Arc<Readers>> {
 
 impl<S: SqlService> ReadView for Reading<S, View> {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
-        let answer = Dispatcher::<SqlMachine<S>>::query(&query, |query| {
-            self.0.run(async |db| S::query(db, query).await)
-        });
-        answer.map_err(|error| query_failure(self.0.readers(), &error))
+        answer::<S>(&mut self.0, &query)
     }
+
+    fn query_if_short(&mut self, query: Bytes) -> Option<Result<Bytes, QueryError>> {
+        self.0.if_short(|view| answer::<S>(view, &query))
+    }
+}
+
+fn answer<S: SqlService>(view: &mut View, query: &Bytes) -> Result<Bytes, QueryError> {
+    let answer =
+        Dispatcher::<SqlMachine<S>>::query(query, |query| view.run(async |db| S::query(db, query).await));
+    answer.map_err(|error| query_failure(view.readers(), &error))
 }
 
 fn write_failure(readers: &Readers, watch: &Watch<'_>, error: sqlx::Error) -> MachineError {

@@ -32,6 +32,8 @@ const MAX_TIMEOUT: Duration = Duration::from_hours(24 * 365);
 const CONCURRENT_READS: usize = 32;
 /// Backups, verifications and vacuums are limited by the disk, so more at once would not end sooner.
 const CONCURRENT_JOBS: usize = 4;
+/// A short query ends at this call of the progress handler, after about 100,000 instructions.
+const SHORT_STEPS: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Readers {
@@ -67,6 +69,8 @@ struct Reader {
     /// The schema version for which the connection's cached statements were prepared.
     schema: i64,
     deadline: Arc<Mutex<Instant>>,
+    /// The calls of the progress handler until it ends the query.
+    steps_left: Arc<AtomicUsize>,
     interrupter: Interrupter,
 }
 
@@ -190,10 +194,16 @@ impl Readers {
         let deadline = Arc::new(Mutex::new(Instant::now()));
         let interrupt = Arc::clone(&self.interrupt);
         let until = Arc::clone(&deadline);
-        let proceed = move || !interrupt.load(Ordering::Relaxed) && Instant::now() < *lock(&until);
+        let steps_left = Arc::new(AtomicUsize::new(usize::MAX));
+        let steps = Arc::clone(&steps_left);
+        let proceed = move || {
+            let left = steps.load(Ordering::Relaxed).saturating_sub(1);
+            steps.store(left, Ordering::Relaxed);
+            left > 0 && !interrupt.load(Ordering::Relaxed) && Instant::now() < *lock(&until)
+        };
         connection.lock_handle().await?.set_progress_handler(PROGRESS_INSTRUCTIONS, proceed);
         let interrupter = Interrupter::new(&mut connection).await?;
-        Ok(Reader { connection, generation, schema: 0, deadline, interrupter })
+        Ok(Reader { connection, generation, schema: 0, deadline, steps_left, interrupter })
     }
 
     /// Closes the idle connections and runs `action` while no new one can be opened. Open views finish on the
@@ -228,6 +238,14 @@ impl View {
         reader.run(&self.readers.interrupt, query)
     }
 
+    /// Runs `query`, and returns `None` if it has been interrupted because it is not short.
+    pub(super) fn if_short<T>(&mut self, query: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let steps_left = Arc::clone(&self.reader.as_ref()?.steps_left);
+        steps_left.store(SHORT_STEPS, Ordering::Relaxed);
+        let answer = query(self);
+        (steps_left.swap(usize::MAX, Ordering::Relaxed) > 0).then_some(answer)
+    }
+
     /// Blocks on `scan`, which reads the whole file, bypassing the page cache of the connection. It has no
     /// timeout, but is interrupted once `stop` is set or the WAL exceeds its raised limit.
     pub(super) fn scan<T>(
@@ -260,6 +278,7 @@ impl View {
 impl Drop for View {
     fn drop(&mut self) {
         let Some(mut reader) = self.reader.take() else { return };
+        reader.steps_left.store(usize::MAX, Ordering::Relaxed);
         // Ends any statement that a query left running.
         *lock(&reader.deadline) = Instant::now();
         let ended = block_on(sqlx::query("ROLLBACK").execute(&mut reader.connection));

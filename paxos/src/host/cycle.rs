@@ -610,7 +610,7 @@ impl Parts {
         match done {
             Done::Applied(applied) => _ = self.applying.applied(cx, *applied)?,
             Done::SerialReads(batch) => self.reads.serial_done(cx, batch),
-            Done::ParallelRead { executed, is_last } => self.reads.parallel_done(cx, executed, is_last),
+            Done::ParallelRead { attempt, is_last } => self.reads.parallel_done(cx, attempt, is_last),
             Done::DigestFrozen { machine, round, frozen } => {
                 cx.machine.reclaim(machine, cx.machine.applied());
                 self.audit.compute(cx, round, *frozen);

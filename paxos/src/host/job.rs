@@ -6,6 +6,7 @@ use super::{
     any_machine::AnyMachine,
     digest::{Computed, Frozen},
     query::Executed,
+    read_queue::Attempt,
     run::Applied,
     store,
 };
@@ -113,7 +114,7 @@ pub(crate) enum Done {
     Applied(Box<Applied>),
     SerialReads(SerialReads),
     ParallelRead {
-        executed: Executed,
+        attempt: Attempt,
         /// The job takes no further read.
         is_last: bool,
     },

@@ -181,13 +181,19 @@ impl Dispatched {
         Executed { token: self.token, answers: result.map(|()| answers) }
     }
 
-    pub(super) fn on_reader(self, reader: &dyn ParallelReader) -> Executed {
+    /// `None` if it `must_be_short`, and is not.
+    pub(super) fn on_reader(&self, reader: &dyn ParallelReader, must_be_short: bool) -> Option<Executed> {
         let mut answers = Vec::new();
+        let mut has_given_up = false;
         let result = guarded(|| {
             let mut view = reader.view()?;
-            self.query.answer_each(&mut answers, |query| view.query(query))
+            self.query.answer_each(&mut answers, |query| {
+                let answer = if must_be_short { view.query_if_short(query) } else { Some(view.query(query)) };
+                has_given_up = answer.is_none();
+                answer.unwrap_or_else(|| Err(QueryError(String::new())))
+            })
         });
-        Executed { token: self.token, answers: result.map(|()| answers) }
+        (!has_given_up).then(|| Executed { token: self.token, answers: result.map(|()| answers) })
     }
 }
 

@@ -24,7 +24,7 @@ use super::{
     machine::FrozenReader,
     offload::Offload,
     query::{Dispatched, Executed, Failure, Query, Read},
-    read_queue::{ParallelRead, ReadQueue, SharedReader},
+    read_queue::{Attempt, ParallelRead, ReadQueue, SharedReader},
     waiting::{OpenRead, Waiter},
 };
 use crate::{
@@ -234,17 +234,17 @@ impl Reads {
             && !cx.machine.steps.is_restore_next()
             && let Some(first) = self.parallel.take()
         {
-            if self.forget_if_abandoned(cx, first.read.token) {
-                self.parallel.skip();
+            if self.forget_if_abandoned(cx, first.inner.read.token) {
+                self.parallel.skip(first);
                 continue;
             }
             self.parallel_jobs += 1;
             let queue = self.parallel.clone();
             cx.io.spawn(Job::new(JobKind::ParallelReads, move |runner| {
                 let clock = runner.clock;
-                let finished = |executed| runner.report(Done::ParallelRead { executed, is_last: false });
-                let executed = queue.run(first, clock, finished);
-                runner.report(Done::ParallelRead { executed, is_last: true });
+                let finished = |attempt| runner.report(Done::ParallelRead { attempt, is_last: false });
+                let attempt = queue.run(first, clock, finished);
+                runner.report(Done::ParallelRead { attempt, is_last: true });
             }));
         }
     }
@@ -296,15 +296,19 @@ impl Reads {
         Some(Dispatched { token, query: query.clone() })
     }
 
-    /// Answers a parallel read. Its job has ended too if `is_last`.
-    pub(super) fn parallel_done<I: Io>(
-        &mut self,
-        cx: &mut Context<'_, I>,
-        executed: Executed,
-        is_last: bool,
-    ) {
+    /// Answers a parallel read, or lets it wait for an unreserved view. Its job has ended too if `is_last`.
+    pub(super) fn parallel_done<I: Io>(&mut self, cx: &mut Context<'_, I>, attempt: Attempt, is_last: bool) {
         self.parallel_jobs -= usize::from(is_last);
-        self.executed(cx, executed);
+        match attempt {
+            Attempt::Executed(executed) => self.executed(cx, executed),
+            Attempt::TooLong(read) => {
+                let token = read.read.token;
+                self.parallel.push_long(read);
+                if self.overdue.remove(&token) {
+                    self.expire(cx, token);
+                }
+            }
+        }
     }
 
     /// Reclaims the machine from a serial batch, answers its reads, and requeues those that it had no time

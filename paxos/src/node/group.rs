@@ -45,7 +45,9 @@ use crate::{
         opaque::{Opaque, WeakOpaque},
         unwind::lock,
     },
-    types::{Ballot, Change, ChangeRejection, GroupId, GroupIdentity, Membership, NodeId, Role, Slot},
+    types::{
+        Ballot, Change, ChangeRejection, ClusterId, GroupId, GroupIdentity, Membership, NodeId, Role, Slot,
+    },
 };
 
 /// The pause between the retries of [`Group::promote`].
@@ -70,6 +72,11 @@ impl Group {
     /// The id of the group.
     pub fn id(&self) -> GroupId {
         self.0.id
+    }
+
+    /// The id of the cluster, which is the same on all its nodes.
+    pub fn cluster(&self) -> ClusterId {
+        self.0.cluster
     }
 
     /// The node that this handle belongs to.

@@ -35,12 +35,13 @@ use crate::{
     recovery::fence::Fence,
     state_machine::FileCheck,
     support::{opaque::Opaque, unwind::lock},
-    types::{Ballot, GroupId, GroupIdentity, Membership, NodeId, Slot},
+    types::{Ballot, ClusterId, GroupId, GroupIdentity, Membership, NodeId, Slot},
     wire::skip::{SkipFrame, SkipMessage},
 };
 
 pub(super) struct Shared {
     pub(super) id: GroupId,
+    pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) is_witness: bool,
     /// The machine's slot at the start, if that was ahead of the log; otherwise zero.

@@ -692,6 +692,7 @@ impl Node {
         let worker = self.workers.for_group();
         let group = Arc::new(Shared {
             id,
+            cluster: self.environment.identity.cluster,
             node: self.environment.identity.node,
             is_witness: self.environment.identity.storage.is_witness(),
             slot_ahead_of_log: host.slot_ahead_of_log(),

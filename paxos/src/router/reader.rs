@@ -46,17 +46,30 @@ struct View<'a> {
     open: Option<(MachineId, Box<dyn ReadView + 'a>)>,
 }
 
-impl ReadView for View<'_> {
-    fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
-        let (id, payload) = split(&query);
+impl<'a> View<'a> {
+    /// The view of the machine that `query` is for, and its payload.
+    fn route(&mut self, query: &Bytes) -> Result<(&mut (dyn ReadView + 'a), Bytes), QueryError> {
+        let (id, payload) = split(query);
         if self.open.is_none()
             && let Some((id, reader)) = id.and_then(|id| self.readers.0.get_key_value(&id))
         {
             self.open = Some((*id, reader.view()?));
         }
         match &mut self.open {
-            Some((open, view)) if Some(*open) == id => Ok(routed_reply(&view.query(payload)?)),
+            Some((open, view)) if Some(*open) == id => Ok((&mut **view, payload)),
             _ => Err(QueryError::new("a router's view only answers queries that its reader accepts")),
         }
+    }
+}
+
+impl ReadView for View<'_> {
+    fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
+        let (view, payload) = self.route(&query)?;
+        Ok(routed_reply(&view.query(payload)?))
+    }
+
+    fn query_if_short(&mut self, query: Bytes) -> Option<Result<Bytes, QueryError>> {
+        let answer = self.route(&query).and_then(|(view, payload)| view.query_if_short(payload).transpose());
+        Some(answer.transpose()?.map(|answer| routed_reply(&answer)))
     }
 }

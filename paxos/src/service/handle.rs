@@ -98,6 +98,8 @@ impl<S: Service> Handle<S> {
     }
 
     /// Answers a query from a state that includes every command that was acknowledged before the call.
+    ///
+    /// Like a command, it is retried through elections, by default for 10 s. A query that has started is not interrupted.
     pub fn query(&self, query: &S::Query) -> impl Future<Output = Result<S::Answer, Error>> + Send + use<S> {
         self.query_with(Read::Linearizable, query)
     }

@@ -11,7 +11,10 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::{
     endpoint::{Cursor, Endpoint, PendingReply, hash},
@@ -28,12 +31,13 @@ use crate::{
     host::STANDBY_REFUSAL,
     node::{Group, Liveness, Read},
     planted::{self, Bug},
-    sessions::Batcher,
+    sessions::{Batcher, ClientOptions},
     typed::topics::Topic,
     types::{Ballot, Slot},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 const STALE: Read = Read::Stale { at_least: Slot::ZERO };
 
 pub(super) struct Local {
@@ -97,9 +101,18 @@ impl Endpoint for Local {
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
         let began = self.leaders.now();
-        Published::query(&*self.published, &self.group, read, query)
-            .await
-            .map_err(|error| self.leaders.explain(began, error.into()))
+        let attempt = || Published::query(&*self.published, &self.group, read, query.clone());
+        let deadline = Instant::now() + ClientOptions::default().deadline;
+        let mut answer = attempt().await;
+        // The group has waited for a leader, but only for as long as one election takes.
+        while answer == Err(ReadError::Expired)
+            && !matches!(read, Read::Stale { .. })
+            && Instant::now() < deadline
+        {
+            sleep(RETRY_DELAY).await;
+            answer = attempt().await;
+        }
+        answer.map_err(|error| self.leaders.explain(began, error.into()))
     }
 
     async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), Error> {

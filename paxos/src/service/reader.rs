@@ -31,4 +31,8 @@ impl ReadView for WithClock<Box<dyn ReadView + '_>> {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
         context::with_query(self.1.clone(), || self.0.query(query))
     }
+
+    fn query_if_short(&mut self, query: Bytes) -> Option<Result<Bytes, QueryError>> {
+        context::with_query(self.1.clone(), || self.0.query_if_short(query))
+    }
 }

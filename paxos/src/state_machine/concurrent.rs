@@ -38,4 +38,12 @@ pub trait ParallelReader: Send + Sync {
 pub trait ReadView {
     /// Answers a query as [`StateMachine::try_query`](crate::StateMachine::try_query) would in the state that this view shows.
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError>;
+
+    /// Like [`query`](Self::query), but may give up after about a millisecond of work, and return `None`. The view is then dropped,
+    /// and the query waits for another.
+    ///
+    /// The last quarter of the [views](ParallelReader::max_views) calls this, so that slow queries cannot occupy them all.
+    fn query_if_short(&mut self, query: Bytes) -> Option<Result<Bytes, QueryError>> {
+        Some(self.query(query))
+    }
 }

@@ -136,7 +136,7 @@ impl Context {
 ///
 /// # Panics
 ///
-/// Outside the `apply` and the `query` of a service that runs in a [`Machine`](crate::service::Machine), or in a
+/// Outside the `apply`, the `query` and the `timer` of a service that runs in a [`Machine`](crate::service::Machine), or in a
 /// command of [version](crate::typed::Service::VERSION) 0 before all nodes are upgraded.
 pub fn now() -> SystemTime {
     of_command_or_query().time

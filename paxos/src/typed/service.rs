@@ -28,7 +28,8 @@ pub(crate) const IF_DUE: &[u8] = b"\x82\xf3";
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a service with typed commands",
     note = "implement `paxos::typed::TypedStateMachine` for state in memory, or `paxos::typed::Service` for \
-            any other"
+            any other",
+    note = "for a `KvService`, name `KvMachine<{Self}>` instead, and for a `SqlService`, `SqlMachine<{Self}>`"
 )]
 pub trait Service: 'static {
     /// A replicated change.

@@ -8,6 +8,10 @@ use tokio::{io::ReadBuf, net::TcpStream};
 pub(crate) enum Session {}
 
 impl Session {
+    pub(crate) fn alpn_protocol(&self) -> Option<&[u8]> {
+        match *self {}
+    }
+
     pub(crate) fn read(&mut self, _: &TcpStream, _: &mut ReadBuf<'_>) -> io::Result<()> {
         match *self {}
     }

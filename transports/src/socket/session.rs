@@ -56,6 +56,10 @@ impl Session {
         self.connection.peer_certificates().unwrap_or_default()
     }
 
+    pub(crate) fn alpn_protocol(&self) -> Option<&[u8]> {
+        self.connection.alpn_protocol()
+    }
+
     /// Reads the available plaintext, or nothing at end of stream. Returns `WouldBlock` only if the socket
     /// itself would block.
     pub(crate) fn read(&mut self, socket: &TcpStream, into: &mut ReadBuf<'_>) -> io::Result<()> {
@@ -150,6 +154,9 @@ pub(crate) fn describe(error: &Error) -> String {
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side does not speak TLS".into()
+        }
+        Error::NoApplicationProtocol => {
+            "the other side offers no protocol (ALPN) that this port speaks".into()
         }
         Error::NoCertificatesPresented => "the other side presented no certificate".into(),
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {

@@ -54,6 +54,11 @@ impl Stream {
         self.tls.is_some()
     }
 
+    /// The protocol that the TLS handshake has negotiated.
+    pub fn alpn_protocol(&self) -> Option<String> {
+        Some(String::from_utf8_lossy(locked(self.tls.as_deref()?).alpn_protocol()?).into_owned())
+    }
+
     /// Waits for readiness after [`try_read`](Self::try_read) has returned `WouldBlock`.
     pub async fn readable(&self) -> io::Result<()> {
         self.socket.readable().await

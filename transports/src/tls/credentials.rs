@@ -237,10 +237,27 @@ impl Credentials {
     ///
     /// The connection breaks, or the caller does not use TLS or lacks a required certificate.
     pub async fn accept(&self, socket: TcpStream, callers: Callers) -> io::Result<Stream> {
+        self.accept_with_alpn(socket, callers, &[]).await
+    }
+
+    /// Like [`accept`](Self::accept), and negotiates the first of `protocols` that the caller offers, if it offers any.
+    ///
+    /// # Errors
+    ///
+    /// Also if the caller offers only other protocols.
+    pub async fn accept_with_alpn(
+        &self,
+        socket: TcpStream,
+        callers: Callers,
+        protocols: &[&str],
+    ) -> io::Result<Stream> {
         let config = self.current().serves(callers).cloned();
-        let config = config.ok_or_else(|| {
+        let mut config = config.ok_or_else(|| {
             TlsError("accepting TLS requires a certificate, and CAs to verify callers".into())
         })?;
+        if !protocols.is_empty() {
+            Arc::make_mut(&mut config).alpn_protocols = protocols.iter().map(|&name| name.into()).collect();
+        }
         let connection = ServerConnection::new(config).map_err(io::Error::other)?;
         let session = Session::begin(connection, &socket).await?;
         Ok(Stream::with_tls(socket, session))

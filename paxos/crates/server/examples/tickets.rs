@@ -1,7 +1,7 @@
 //! Sequences of unique numbers, over a protocol of text lines: a client sends a name, and receives its next number.
 //!
-//! Run `cargo run -p paxos-server --example tickets -- serve --id 1 --cluster 1=127.0.0.1:7101`, then
-//! `echo invoice | nc -N 127.0.0.1 7301`.
+//! Run `cargo run -p paxos-server --example tickets -- demo`, then `echo invoice | nc -N 127.0.0.1 7301`. The other nodes use
+//! the next ports.
 
 use std::{collections::BTreeMap, error::Error, time::Duration};
 

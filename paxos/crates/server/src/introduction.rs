@@ -16,6 +16,9 @@ pub(crate) struct Introduction {
     pub(crate) name: Option<String>,
     /// The node's endpoint for administrative requests. Empty on a witness.
     pub(crate) clients: String,
+    /// The addresses of the service's listeners, by flag.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) listeners: BTreeMap<String, String>,
     /// The id of the backup that the cluster was restored from, if the node is an initial member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup: Option<String>,

@@ -46,6 +46,7 @@
 //! | [`Server::embed`] | run a [`Node`] inside a program that has its own `main` |
 //! | [`Server::sharded`] | hold more data than fits on one machine |
 //! | [`Server::plugins`] | use your own storage backend or transport |
+//! | [`Server::routes`] (feature `http2`) | serve gRPC |
 //! | [`node`] | serve another protocol than HTTP, or run your own state machines |
 //! | [`Admin`] | administer a cluster from Rust |
 //! | `testing::Cluster` (feature `testing`) | test a service on three nodes in one process |
@@ -69,6 +70,7 @@
 // | `error`, `config`, `state_file`, `manifest`, `introduction` | why a node cannot start, its settings, and what it records and advertises |
 // | `backup` | backup formats, and the walk over the directories of stopped nodes |
 // | `admin`, `http` | the status and administrative requests, on both sides; the operators' port and the web page |
+// | `members` | the members' addresses for clients |
 // | `cluster` | bootstrap, join, discovery, automatic membership, and the promotions that complete a restore |
 // | `node` | startup and shutdown, around an `Application`; the witness |
 // | `service` | the application of a typed service |
@@ -93,6 +95,7 @@ mod introduction;
 #[cfg(feature = "kv")]
 pub mod kv;
 mod manifest;
+mod members;
 pub mod net;
 pub mod node;
 mod node_context;
@@ -128,6 +131,7 @@ pub use self::{
     failure::{Exit, Failure},
     http_error::HttpError,
     idempotency::Idempotency,
+    members::{Member, Members},
     net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
     node::Node,
     program::Program,
@@ -173,3 +177,7 @@ pub struct TestingManual;
 #[cfg(doctest)]
 #[doc = include_str!("../../../book/library/coordination.md")]
 pub struct CoordinationManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/grpc.md")]
+pub struct GrpcManual;

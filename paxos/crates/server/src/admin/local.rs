@@ -185,7 +185,7 @@ impl LocalNode {
     pub(crate) fn endpoint(&self, node: NodeId) -> Option<String> {
         let own =
             (node == self.context.owner.node && self.http.is_some()).then(|| self.context.endpoint.clone());
-        own.or_else(|| Some(self.context.observations.borrow().endpoints.get(&node)?.1.clone()))
+        own.or_else(|| Some(self.context.observations.borrow().endpoints.get(&node)?.admin.clone()))
     }
 
     pub(crate) async fn status_over_http(

@@ -104,6 +104,8 @@ pub(super) struct ServeFlags {
     /// service, but cannot act as nodes
     #[arg(long, env = "PROGRAM_TLS_PEER_NAME", value_name = "NAME", help_heading = "TLS")]
     tls_peer_name: Option<String>,
+    #[arg(long, hide = true, default_value_t = 0)]
+    demo_port_offset: u16,
 }
 
 #[derive(Debug, Args)]
@@ -197,7 +199,16 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
 
     fn demo(&self, flags: &ArgMatches) -> Result<Box<dyn Demo>> {
         let DemoFlags { flags } = DemoFlags::from_arg_matches(flags).map_err(Failure::usage)?;
-        Ok(Box::new(ServiceDemo { program: self.program(), flags }))
+        let has_routes = !self.server.extras.routes.is_empty();
+        // The flags of `serve` may add either.
+        let has_flags = !self.server.extensions.flags.is_empty();
+        let has_listeners = !self.server.extras.listeners.is_empty() || (has_flags && !has_routes);
+        Ok(Box::new(ServiceDemo {
+            program: self.program(),
+            flags,
+            has_routes: has_routes || has_flags,
+            has_listeners,
+        }))
     }
 
     fn backups(&self, _: &ArgMatches) -> Arc<dyn BackupFormat> {
@@ -248,6 +259,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         tls_http,
         tls_peers,
         tls_peer_name,
+        demo_port_offset,
     } = ServeFlags::from_arg_matches(flags).map_err(Failure::usage)?;
     let plaintext = |given: Option<String>, tls: &Option<String>, default| {
         given.as_deref().or(tls.is_none().then_some(default)).and_then(listener)
@@ -273,17 +285,21 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         tls_peers,
         tls_peer_name,
         platform: None,
+        port_offset: demo_port_offset,
     })
 }
 
 struct ServiceDemo {
     program: Program,
     flags: Vec<String>,
+    has_routes: bool,
+    has_listeners: bool,
 }
 
 impl Demo for ServiceDemo {
     fn flags(&self, options: &DemoOptions, node: u16) -> Vec<String> {
-        [&["--listen".into(), options.clients(node)], &self.flags[..]].concat()
+        let own = ["--listen".into(), options.clients(node), format!("--demo-port-offset={}", node - 1)];
+        [&own, &self.flags[..]].concat()
     }
 
     fn endpoint(&self, options: &DemoOptions, node: u16) -> String {
@@ -293,7 +309,14 @@ impl Demo for ServiceDemo {
     fn print_examples(&self, options: &DemoOptions) {
         let urls: Vec<_> =
             (1..=options.nodes).map(|node| format!("http://{}", options.clients(node))).collect();
-        print_line!("routes  {}", urls.join("  "));
+        if self.has_routes {
+            print_line!("routes  {}", urls.join("  "));
+        }
+        if self.has_listeners {
+            print_line!(
+                "ports   a listener of the service's own has its usual port on node 1, and the next ones on the others"
+            );
+        }
         print_line!("\ntry     {} status --endpoints {}", self.program, options.http(1));
     }
 }

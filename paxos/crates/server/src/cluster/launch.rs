@@ -102,8 +102,8 @@ impl Launch {
         Ok(())
     }
 
-    /// The settings of the peer port, which advertises `endpoint` for administrative requests.
-    pub(crate) fn tcp_config(&self, endpoint: &str) -> TcpConfig {
+    /// The settings of the peer port, which advertises `endpoint` for administrative requests, and `listeners` for clients.
+    pub(crate) fn tcp_config(&self, endpoint: &str, listeners: BTreeMap<String, String>) -> TcpConfig {
         let manifest = &self.manifest;
         let introduction = Introduction {
             namespace: self.setup.program.namespace.into(),
@@ -119,6 +119,7 @@ impl Launch {
                 .map(|((id, address), &token)| (id, Candidate { address, token }))
                 .collect(),
             clients: endpoint.into(),
+            listeners,
             backup: manifest.backup.as_ref().map(|backup| backup.id.clone()),
             is_sharded: manifest.backup.is_some() && manifest.is_sharded(),
         };

@@ -54,6 +54,8 @@ pub struct Config {
     /// Replaces the operating system, in a simulation. Handles in other processes then cannot connect.
     #[doc(hidden)]
     pub platform: Option<Arc<dyn Platform>>,
+    /// `demo` passes the same flags to all nodes, so each adds this to the ports of the service's own listeners.
+    pub(crate) port_offset: u16,
 }
 
 impl Config {
@@ -74,6 +76,7 @@ impl Config {
             tls_peers: None,
             tls_peer_name: None,
             platform: None,
+            port_offset: 0,
         }
     }
 

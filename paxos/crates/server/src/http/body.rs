@@ -7,16 +7,15 @@ use std::{
 };
 
 use hyper::body::{Body, Frame, SizeHint};
-use paxos_transports::tcp::Ticket;
 
-/// Calls `on_drop` with the ticket of its connection, if that is still open.
-pub(super) struct Observed<B> {
+/// Calls `on_drop` with `observer`, if that still exists.
+pub(super) struct Observed<B, T> {
     pub(super) body: B,
-    pub(super) ticket: Weak<Ticket>,
-    pub(super) on_drop: fn(&Ticket),
+    pub(super) observer: Weak<T>,
+    pub(super) on_drop: fn(&T),
 }
 
-impl<B: Body + Unpin> Body for Observed<B> {
+impl<B: Body + Unpin, T> Body for Observed<B, T> {
     type Data = B::Data;
     type Error = B::Error;
 
@@ -36,10 +35,10 @@ impl<B: Body + Unpin> Body for Observed<B> {
     }
 }
 
-impl<B> Drop for Observed<B> {
+impl<B, T> Drop for Observed<B, T> {
     fn drop(&mut self) {
-        if let Some(ticket) = self.ticket.upgrade() {
-            (self.on_drop)(&ticket);
+        if let Some(observer) = self.observer.upgrade() {
+            (self.on_drop)(&observer);
         }
     }
 }

@@ -1,31 +1,21 @@
 //! A bounded pool of HTTP connections. When it is full, a new one replaces one that has no complete request, or else the
 //! oldest.
 
-use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, io, pin::pin, sync::Arc, time::Duration};
 
-use axum::{body::Body, extract::ConnectInfo};
-use hyper::{
-    Request,
-    body::{Body as _, Incoming},
-    server::conn::http1,
-    service::service_fn,
-};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use paxos_transports::tcp::{Evictable, Ticket};
+use paxos_transports::tcp::Evictable;
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
 use super::{
-    body::Observed,
+    http1, http2,
+    preface::Peeked,
+    session::{CLOSE_TIMEOUT, MAX_IDLE, Session},
     site::{PoolEvent, Site},
 };
 use crate::net::{Accepted, Acceptor, Certificates, ListenerSet};
 
 /// The maximum number of open connections to the operators' port.
 pub const MAX_CONNECTIONS: usize = 64;
-/// How long a connection may stay open without a complete request.
-const MAX_IDLE: Duration = Duration::from_mins(2);
-/// How long an evicted connection may take to finish its response.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 const KEEPALIVE_SECONDS: u64 = 300;
@@ -38,14 +28,17 @@ pub(crate) struct Limits {
     pub connections: usize,
     /// How long requests may take to finish once the server is stopped.
     pub drain: Duration,
+    pub allows_http2: bool,
 }
 
 impl Limits {
-    pub(crate) const OPERATORS: Self = Self { connections: MAX_CONNECTIONS, drain: CLOSE_TIMEOUT };
-}
+    pub(crate) const OPERATORS: Self =
+        Self { connections: MAX_CONNECTIONS, drain: CLOSE_TIMEOUT, allows_http2: false };
 
-pub(crate) fn acceptor(certificates: &Certificates) -> Acceptor {
-    Acceptor::new(certificates, false, HTTP_NEEDS_TLS)
+    pub(crate) fn acceptor(&self, certificates: &Certificates) -> Acceptor {
+        let protocols = if self.allows_http2 { http2::ALPN } else { &[] };
+        Acceptor::new(certificates, false, HTTP_NEEDS_TLS).with_alpn(protocols)
+    }
 }
 
 /// Serves connections until `stopped` completes, then closes them gracefully.
@@ -88,7 +81,9 @@ pub(crate) async fn serve(site: Arc<Site>, listeners: ListenerSet, limits: Limit
         let (closer, closed) = oneshot::channel();
         closers.push_back(closer);
         connections.spawn(idle.add(peer.ip(), |ticket| {
-            serve_connection(incoming, peer, Arc::clone(&site), closed, Arc::new(ticket))
+            let session =
+                Session { peer, site: Arc::clone(&site), ticket, closer: closed, drain: limits.drain };
+            serve_connection(incoming, session, limits.allows_http2)
         }));
     }
     drop(listeners);
@@ -96,44 +91,18 @@ pub(crate) async fn serve(site: Arc<Site>, listeners: ListenerSet, limits: Limit
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve_connection(
-    incoming: Box<dyn Accepted>,
-    peer: SocketAddr,
-    site: Arc<Site>,
-    closer: oneshot::Receiver<Duration>,
-    ticket: Arc<Ticket>,
-) {
+async fn serve_connection(incoming: Box<dyn Accepted>, mut session: Session, allows_http2: bool) {
     incoming.configure(KEEPALIVE_SECONDS);
-    let stream = match incoming.establish().await {
-        Ok(stream) => stream,
-        Err(error) => return tracing::debug!(%error, "HTTP: the TLS handshake failed"),
-    };
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(ConnectInfo(peer));
-        let site = Arc::clone(&site);
-        let request = request.map(|body| {
-            if body.is_end_stream() {
-                ticket.protect();
-                return Body::new(body);
-            }
-            Body::new(Observed { body, ticket: Arc::downgrade(&ticket), on_drop: Ticket::protect })
-        });
-        let ticket = Arc::downgrade(&ticket);
-        async move {
-            let response = site.respond(request).await;
-            Ok::<_, Infallible>(response.map(|body| Observed { body, ticket, on_drop: Ticket::expose }))
-        }
-    });
-    let mut protocol = http1::Builder::new();
-    protocol.timer(TokioTimer::new()).header_read_timeout(MAX_IDLE);
-    let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service).with_upgrades());
-    let ended = tokio::select! {
+    let open = async { timeout(MAX_IDLE, Peeked::read(incoming.establish().await?)).await? };
+    let opened: io::Result<Peeked> = tokio::select! {
         biased;
-        ended = connection.as_mut() => ended,
-        grace = closer => {
-            connection.as_mut().graceful_shutdown();
-            timeout(grace.unwrap_or(CLOSE_TIMEOUT), connection).await.unwrap_or(Ok(()))
-        }
+        opened = open => opened,
+        _ = &mut session.closer => return,
+    };
+    let ended = match opened {
+        Ok(stream) if allows_http2 && stream.is_http2() => http2::serve(stream, session).await,
+        Ok(stream) => http1::serve(stream, session).await,
+        Err(error) => return tracing::debug!(%error, "an HTTP connection has ended before its first request"),
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "an HTTP connection failed");
@@ -142,7 +111,9 @@ async fn serve_connection(
 
 #[cfg(test)]
 mod tests {
-    use axum::{Router, routing::get};
+    use std::{convert::Infallible, net::SocketAddr};
+
+    use axum::{Router, body::Body, routing::get};
     use futures_util::FutureExt as _;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},

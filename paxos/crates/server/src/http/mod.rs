@@ -1,14 +1,23 @@
-//! HTTP for operators and their tools: probes, metrics and the web page.
+//! The HTTP ports: a service's routes, and the probes, metrics and web page for operators.
 
 mod body;
 mod connections;
+#[cfg(feature = "http2")]
+mod grpc;
+mod http1;
+#[cfg_attr(not(feature = "http2"), path = "no_http2.rs")]
+mod http2;
 mod login;
+mod preface;
 mod responses;
+mod session;
 mod site;
+#[cfg(all(test, feature = "http2"))]
+mod tests;
 
 pub use self::{connections::MAX_CONNECTIONS, site::PoolEvent};
 pub(crate) use self::{
-    connections::{Limits, acceptor, serve},
+    connections::{Limits, serve},
     login::require_password,
     responses::{has_flag, livez, metrics, overview, page, readyz},
     site::Site,

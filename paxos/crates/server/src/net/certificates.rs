@@ -108,8 +108,17 @@ impl Certificates {
 
     /// Performs the server handshake. With `client_auth`, the client must present a certificate.
     pub async fn accept(&self, socket: TcpStream, client_auth: bool) -> io::Result<Stream> {
+        self.accept_with_alpn(socket, client_auth, &[]).await
+    }
+
+    pub(super) async fn accept_with_alpn(
+        &self,
+        socket: TcpStream,
+        client_auth: bool,
+        protocols: &[&str],
+    ) -> io::Result<Stream> {
         let callers = if client_auth { Callers::Certified } else { Callers::All };
-        self.0.accept(socket, callers).await
+        self.0.accept_with_alpn(socket, callers, protocols).await
     }
 
     /// Performs the client handshake. The server's certificate must be valid for `host`.

@@ -35,6 +35,7 @@ pub struct Acceptor {
     client_auth: bool,
     /// Sent to clients that speak plaintext, in the service's own protocol.
     plaintext_reply: &'static str,
+    alpn: &'static [&'static str],
     warnings: Arc<Warnings>,
 }
 
@@ -67,13 +68,7 @@ impl Listeners {
         client_auth: bool,
         plaintext_reply: &'static str,
     ) -> Self {
-        Self {
-            tls: Some((
-                listener,
-                Acceptor { certificates, client_auth, plaintext_reply, warnings: Arc::default() },
-            )),
-            ..self
-        }
+        Self { tls: Some((listener, Acceptor::new(&certificates, client_auth, plaintext_reply))), ..self }
     }
 
     /// Accepts the next connection from either listener.
@@ -85,6 +80,7 @@ impl Listeners {
             Some(accepted) = tls => (accepted?, self.tls.as_ref().map(|(_, acceptor)| acceptor.clone())),
             else => pending().await,
         };
+        let _ = socket.set_nodelay(true);
         Ok((Incoming { socket, acceptor }, peer))
     }
 }
@@ -157,7 +153,6 @@ impl Accepted for Incoming {
     /// 2 × `keepalive_seconds`.
     fn configure(&self, keepalive_seconds: u64) {
         let socket = &self.socket;
-        let _ = socket.set_nodelay(true);
         if keepalive_seconds == 0 {
             return;
         }
@@ -175,14 +170,27 @@ impl Accepted for Incoming {
 impl Acceptor {
     /// With `client_auth`, clients must present a certificate. One that speaks plaintext receives `plaintext_reply`.
     pub fn new(certificates: &Certificates, client_auth: bool, plaintext_reply: &'static str) -> Self {
-        Self { certificates: certificates.clone(), client_auth, plaintext_reply, warnings: Arc::default() }
+        Self {
+            certificates: certificates.clone(),
+            client_auth,
+            plaintext_reply,
+            alpn: &[],
+            warnings: Arc::default(),
+        }
+    }
+
+    /// Negotiates the first of `protocols` that a client offers, and refuses one that offers only others.
+    /// [`Duplex::alpn_protocol`] returns the result.
+    #[must_use]
+    pub fn with_alpn(self, protocols: &'static [&'static str]) -> Self {
+        Self { alpn: protocols, ..self }
     }
 
     async fn accept(&self, socket: TcpStream) -> io::Result<Stream> {
         let mut first = [TLS_HANDSHAKE];
         socket.peek(&mut first).await?;
         if first == [TLS_HANDSHAKE] {
-            return self.certificates.accept(socket, self.client_auth).await;
+            return self.certificates.accept_with_alpn(socket, self.client_auth, self.alpn).await;
         }
         let _ = socket.try_write(self.plaintext_reply.as_bytes());
         // Closing a socket with unread data resets the connection, and the reply would be lost.

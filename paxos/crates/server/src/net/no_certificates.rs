@@ -103,6 +103,10 @@ impl Certificates {
         match self.0 {}
     }
 
+    pub(super) async fn accept_with_alpn(&self, _: TcpStream, _: bool, _: &[&str]) -> io::Result<Stream> {
+        match self.0 {}
+    }
+
     /// Performs the client handshake.
     pub async fn connect(&self, _: TcpStream, _: &str) -> io::Result<Stream> {
         match self.0 {}

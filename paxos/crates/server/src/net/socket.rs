@@ -39,9 +39,18 @@ pub trait Duplex: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
 
     /// Waits until the other side has closed its end, without consuming input.
     fn closed_by_peer(&self) -> BoxFuture<'_, ()>;
+
+    /// The protocol that TLS has [negotiated](crate::net::Acceptor::with_alpn).
+    fn alpn_protocol(&self) -> Option<String> {
+        None
+    }
 }
 
 impl Duplex for Stream {
+    fn alpn_protocol(&self) -> Option<String> {
+        Self::alpn_protocol(self)
+    }
+
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         Self::try_write(self, bytes)
     }
@@ -78,7 +87,7 @@ pub trait Accepted: Send {
     /// Sends `reply` to a client that will not be served, if it can read it.
     fn reject(&self, reply: &[u8]);
 
-    /// Disables Nagle's algorithm and, unless `keepalive_seconds` is 0, enables keepalive.
+    /// Enables TCP keepalive, unless `keepalive_seconds` is 0. Every connection has `TCP_NODELAY` already.
     fn configure(&self, keepalive_seconds: u64);
 
     /// Performs the TLS handshake, if the listener speaks TLS.

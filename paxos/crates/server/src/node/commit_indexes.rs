@@ -22,7 +22,7 @@ pub(super) fn of(view: &dyn View) -> Vec<(GroupId, Slot)> {
 pub(super) async fn fetch(node: &LocalNode) -> BTreeMap<GroupId, Slot> {
     let Some(http) = &node.http else { return BTreeMap::new() };
     let endpoints: Vec<_> =
-        node.context.observations.borrow().endpoints.values().map(|(_, it)| it.clone()).collect();
+        node.context.observations.borrow().endpoints.values().map(|it| it.admin.clone()).collect();
     let path = http.path("chosen");
     let ask = |endpoint| http.fetch(Method::GET, endpoint, &path, String::new(), TIMEOUT);
     let replies = join_all(endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten();

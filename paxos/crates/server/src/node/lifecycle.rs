@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use axum::{Extension, Router};
+use axum::Router;
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture, ready, select_all};
 use paxos::{metrics::Exposition, node::Condition};
 use paxos_backends::Backend;
@@ -33,6 +33,7 @@ use crate::{
     draining::Draining,
     failure::{Exit, Failure, Result},
     http::{self, Limits, PoolEvent, Site},
+    members::{self, Members},
     platform::raise_open_files,
     state::{Event, Stage},
     tasks::Tasks,
@@ -58,6 +59,7 @@ pub struct Node<R> {
     instance: Arc<Instance>,
     admin: Admin,
     url: Option<String>,
+    members: Members,
     // The rest is in the order in which it is stopped.
     clients: Vec<Frontend>,
     background: Tasks,
@@ -78,12 +80,11 @@ struct HttpPort {
 impl HttpPort {
     fn open(
         ports: &mut Ports<()>,
-        config: &Config,
         [plain, tls]: [(&'static str, Option<&String>); 2],
         limits: Limits,
     ) -> Result<Self> {
-        let Port { listeners, plain, tls } =
-            ports.bind_with_tls(plain, tls, config.certificates.as_ref().map(http::acceptor))?;
+        let acceptor = ports.certificates().map(|certificates| limits.acceptor(certificates));
+        let Port { listeners, plain, tls } = ports.bind_with_tls(plain, tls, acceptor)?;
         let site = Site::starting(ports.startup.clone());
         let served = Arc::clone(&site);
         ports.serve("HTTP", limits.drain, async move |it| {
@@ -98,7 +99,7 @@ impl Node<()> {
     pub(crate) fn start(definition: Definition<()>, config: Config) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             definition.check_settings(&config)?.iter().for_each(|warning| tracing::warn!("{warning}"));
-            let mut ports = Ports::new(config.platform(definition.program));
+            let mut ports = Ports::new(config.platform(definition.program), config.certificates.clone());
             let started = Box::pin(Self::bind_and_load(definition, &config, &mut ports)).await;
             // After a failure, the ports are closed on return.
             for server in &ports.servers {
@@ -114,6 +115,7 @@ impl Node<()> {
             instance,
             admin,
             url,
+            members,
             clients,
             background,
             archiving,
@@ -127,6 +129,7 @@ impl Node<()> {
             instance,
             admin,
             url,
+            members,
             clients,
             background,
             archiving,
@@ -148,17 +151,25 @@ impl Node<()> {
             definition;
 
         // Bind before opening the stores: if the node is already running, "address in use" is clearer.
+        ports.offset = config.port_offset;
         application.listen(ports)?;
+        ports.offset = 0;
         let flags = [("--listen", config.listen.as_ref()), ("--tls-listen", config.tls_listen.as_ref())];
-        let limits =
-            || Limits { connections: max_clients(&layout, config.node.storage), drain: DRAIN_TIMEOUT };
-        let service =
-            (!routes.is_empty()).then(|| HttpPort::open(ports, config, flags, limits())).transpose()?;
+        let limits = || Limits {
+            connections: max_clients(&layout, config.node.storage),
+            drain: DRAIN_TIMEOUT,
+            allows_http2: true,
+        };
+        let service = (!routes.is_empty()).then(|| HttpPort::open(ports, flags, limits())).transpose()?;
+        ports.offset = config.port_offset;
         listeners.into_iter().try_for_each(|listen| listen(ports))?;
+        ports.offset = 0;
+        let listeners = &ports.bound();
         let flags = [("--http", config.http.as_ref()), ("--tls-http", config.tls_http.as_ref())];
-        let operators = HttpPort::open(ports, config, flags, Limits::OPERATORS)?;
+        let operators = HttpPort::open(ports, flags, Limits::OPERATORS)?;
 
-        let start = Start { config, layout: &layout, startup: &ports.startup, http: operators.addresses };
+        let start =
+            Start { config, layout: &layout, startup: &ports.startup, http: operators.addresses, listeners };
         let Started { running, consensus, local, launch, protocol, http, url, claim } =
             Box::pin(start.run(setup, application)).await?;
         let manifest = launch.manifest.clone();
@@ -174,6 +185,13 @@ impl Node<()> {
             is_witness: setup.is_witness,
         });
         routes::attach(&operators.site, &instance);
+        if let Some(first) = instance.running.groups().first() {
+            ports.members.attach(members::Source {
+                own: (first.node(), listeners.advertised(&manifest.peer)),
+                membership: first.membership(),
+                observations: instance.local.context.observations.subscribe(),
+            });
+        }
         let mut clients = std::mem::take(&mut ports.servers);
         let node = Self {
             archiving: start_archiving(&instance),
@@ -187,6 +205,7 @@ impl Node<()> {
                     &manifest.peer,
                 )
             }),
+            members: ports.members.clone(),
             operators: clients.pop().expect("the operators' port is the last one"),
             clients,
             background: Tasks::default(),
@@ -248,15 +267,16 @@ impl Node<()> {
             }
             prepare = Box::pin(ready(prepared));
         }
+        let members = self.members.clone();
         let serve = async move {
             prepare.await?;
             let Instance { local, running, .. } = &*instance;
             let first = running.groups().into_iter().next().ok_or(Failure::error("it runs no group"))?;
             if let Some((site, routes)) = routes {
                 let router = routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(())));
-                let router = router.layer(Extension(Draining(local.context.state.watch())));
+                let draining = Draining(local.context.state.watch());
                 let counted = local.clone();
-                site.attach(routes::unless_removed(&first, router), move |event| {
+                site.attach(routes::of_service(router, &first, draining, members), move |event| {
                     if let PoolEvent::Open(count) = event {
                         counted.context.connections.store(count, Relaxed);
                     }
@@ -289,6 +309,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     /// The URL of the service's [routes](crate::Server::routes), if it has any.
     pub fn url(&self) -> Option<String> {
         self.url.clone()
+    }
+
+    /// The cluster's members, with their addresses for clients.
+    pub const fn members(&self) -> &Members {
+        &self.members
     }
 
     /// A client that administers the cluster through this node, unless the application has its own

@@ -25,8 +25,8 @@
 //! groups, and serves, without waiting for a majority. A background task sends the membership changes that the node
 //! needs for itself: being added as a learner, updating its address, and being promoted after a restore.
 //!
-//! Shutdown runs in reverse order: background tasks stop, clients get the replies to commands already received,
-//! leadership is handed over, the store is closed, and HTTP stops last, so that `/readyz` reports the shutdown.
+//! In a shutdown, leadership is handed over, clients get the replies to commands already received, background tasks
+//! stop, and the store is closed. The operators' port closes last, so that `/readyz` reports the shutdown.
 
 mod application;
 mod commit_indexes;

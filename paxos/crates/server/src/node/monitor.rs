@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     admin::{LocalNode, View},
     cluster::{Setup, probe},
-    node_context::{LeaderChange, NodeContext, Second},
+    node_context::{Endpoints, LeaderChange, NodeContext, Second},
 };
 
 const HISTORY_SECONDS: usize = 60;
@@ -96,15 +96,18 @@ async fn find_endpoint(node: &NodeContext, setup: &Setup, peer: &PeerHealth) {
         .borrow()
         .endpoints
         .get(&peer.node)
-        .is_some_and(|(known, _)| *known == peer.incarnation);
+        .is_some_and(|known| known.incarnation == peer.incarnation);
     if !is_known
         && peer.alive == Some(true)
         && let Ok((owner, introduction)) = probe(setup, &peer.address).await
         && owner == (Owner { node: peer.node, ..node.owner })
     {
-        node.observations.send_modify(|seen| {
-            _ = seen.endpoints.insert(peer.node, (peer.incarnation, introduction.clients));
-        });
+        let endpoints = Endpoints {
+            incarnation: peer.incarnation,
+            admin: introduction.clients,
+            listeners: introduction.listeners,
+        };
+        node.observations.send_modify(|seen| _ = seen.endpoints.insert(peer.node, endpoints));
     }
 }
 

@@ -1,9 +1,10 @@
 //! The ports on which a node serves clients, from its start to its shutdown.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     net::SocketAddr,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -13,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     error::{ConfigError, StartError},
     failure::Result,
-    net::{Acceptor, ListenerSet},
+    members::Members,
+    net::{self, Acceptor, Certificates, ListenerSet},
     platform::{Platform, Startup},
     tasks::Tasks,
 };
@@ -25,11 +27,29 @@ use crate::{
 /// its groups stop.
 pub struct Ports<R> {
     platform: Arc<dyn Platform>,
+    certificates: Option<Certificates>,
+    /// Is added to the ports that are bound from now on.
+    pub(super) offset: u16,
+    bound: Arc<Mutex<Bound>>,
+    pub(super) members: Members,
     pub(super) startup: Startup,
     /// Set after `replica`, once clients may be served.
     pub(super) loaded: Arc<SetOnce<()>>,
     replica: Arc<OnceLock<R>>,
     pub(super) servers: Vec<Frontend>,
+}
+
+/// The configured and the actual address of each listener, by flag.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Bound(BTreeMap<&'static str, (String, SocketAddr)>);
+
+impl Bound {
+    /// On a node with this `peer` address.
+    pub(super) fn advertised(&self, peer: &str) -> BTreeMap<String, String> {
+        let address =
+            |(configured, local): &(String, SocketAddr)| net::advertised(Some(configured), *local, peer);
+        self.0.iter().map(|(&flag, listener)| (flag.into(), address(listener))).collect()
+    }
 }
 
 /// A running server.
@@ -58,18 +78,27 @@ pub struct Clients<R> {
     startup: Startup,
     loaded: Arc<SetOnce<()>>,
     replica: Arc<OnceLock<R>>,
+    members: Members,
     drain: CancellationToken,
 }
 
 impl Ports<()> {
-    pub(super) fn new(platform: Arc<dyn Platform>) -> Self {
+    pub(super) fn new(platform: Arc<dyn Platform>, certificates: Option<Certificates>) -> Self {
         Self {
             platform,
+            certificates,
+            offset: 0,
+            bound: Arc::default(),
+            members: Members::default(),
             startup: Startup::default(),
             loaded: Arc::default(),
             replica: Arc::new(().into()),
             servers: Vec::new(),
         }
+    }
+
+    pub(super) fn bound(&self) -> Bound {
+        self.bound.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Lets `listen` add servers that receive this `replica`.
@@ -80,6 +109,10 @@ impl Ports<()> {
     ) -> Result<()> {
         let mut typed = Ports {
             platform: self.platform.clone(),
+            certificates: self.certificates.clone(),
+            offset: self.offset,
+            bound: self.bound.clone(),
+            members: self.members.clone(),
             startup: self.startup.clone(),
             loaded: self.loaded.clone(),
             replica,
@@ -92,7 +125,12 @@ impl Ports<()> {
 }
 
 impl<R> Ports<R> {
-    /// Binds a plaintext listener. An error names `flag`.
+    /// The node's certificates, for an [`Acceptor`]. The node renews them, and raises their alarms.
+    pub const fn certificates(&self) -> Option<&Certificates> {
+        self.certificates.as_ref()
+    }
+
+    /// Binds a plaintext listener. An error names `flag`. In `demo`, each further node adds 1 to the port.
     pub fn bind(&self, flag: &'static str, address: &str) -> Result<Port> {
         self.bind_with_tls((flag, Some(&address.to_owned())), (flag, None), None)
     }
@@ -111,10 +149,12 @@ impl<R> Ports<R> {
         let mut listeners = ListenerSet::default();
         let mut bind = |(flag, address): (_, Option<&String>), acceptor| {
             let Some(address) = address else { return Ok(None) };
-            let bound = self.platform.listen(address, acceptor);
+            let address = shifted(address, self.offset);
+            let bound = self.platform.listen(&address, acceptor);
             let (listener, local) =
                 bound.map_err(|error| StartError::Listen(flag, address.clone(), error))?;
             listeners.push(listener);
+            self.bound.lock().unwrap_or_else(PoisonError::into_inner).0.insert(flag, (address, local));
             Ok::<_, StartError>(Some(local))
         };
         let plain = bind(plain, None)?;
@@ -135,13 +175,28 @@ impl<R> Ports<R> {
             startup,
             loaded: self.loaded.clone(),
             replica,
+            members: self.members.clone(),
             drain: tasks.drain_token(),
         }));
         self.servers.push(Frontend { name, drain, tasks });
     }
 }
 
+/// Port 0 stays, and an invalid address is left for the error.
+fn shifted(address: &str, offset: u16) -> String {
+    let shift = |(host, port): (&str, &str)| {
+        let port = port.parse::<u16>().ok().filter(|port| *port > 0)?;
+        Some(format!("{host}:{}", u32::from(port) + u32::from(offset)))
+    };
+    address.rsplit_once(':').and_then(shift).unwrap_or_else(|| address.into())
+}
+
 impl<R: Clone> Clients<R> {
+    /// The cluster's members, with their addresses for clients.
+    pub const fn members(&self) -> &Members {
+        &self.members
+    }
+
     /// What the node is doing until it has [`loaded`](Self::loaded).
     pub const fn startup(&self) -> &Startup {
         &self.startup

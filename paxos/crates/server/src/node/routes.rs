@@ -20,8 +20,10 @@ use serde_json::{Value, json};
 use super::{commit_indexes, running::Running};
 use crate::{
     admin::{self, FullReport, Http, LocalNode},
+    draining::Draining,
     http::{self, Limits, Site},
     http_error::HttpError,
+    members::Members,
     net::{ListenerSet, Secret},
     platform::{Startup, expose_process},
 };
@@ -185,11 +187,14 @@ fn probes(node: &Arc<Instance>) -> Router {
         .with_state(Arc::clone(node))
 }
 
-/// A removed node would hold each request until it times out. Closing the connection moves the client elsewhere.
-pub(super) fn unless_removed(first: &Group, routes: Router) -> Router {
+/// Gives a service's routes their extensions, and refuses requests on a removed node, which would hold each until it times out.
+/// Closing the connection moves the client elsewhere.
+pub(super) fn of_service(routes: Router, first: &Group, draining: Draining, members: Members) -> Router {
     let id = first.node();
     let membership = first.membership();
-    routes.layer(middleware::from_fn(move |request: Request, next: Next| {
+    routes.layer(middleware::from_fn(move |mut request: Request, next: Next| {
+        request.extensions_mut().insert(draining.clone());
+        request.extensions_mut().insert(members.clone());
         let now = membership.borrow();
         let is_removed = now.member(id).is_none() && now.removed.contains(&id);
         async move {

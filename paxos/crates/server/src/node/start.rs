@@ -13,6 +13,7 @@ use super::{
     consensus::{self, Stores},
     directory::{Claim, inspect, log_path},
     layout::{Kind, Layout},
+    ports::Bound,
     running::Running,
     stages::{Opening, Starting},
 };
@@ -43,6 +44,7 @@ pub(super) struct Start<'a> {
     pub(super) startup: &'a Startup,
     /// The plaintext and the TLS address of the operators' port.
     pub(super) http: [Option<SocketAddr>; 2],
+    pub(super) listeners: &'a Bound,
 }
 
 pub(super) struct Started {
@@ -174,7 +176,7 @@ impl Start<'_> {
         endpoint: &str,
     ) -> Result<(Box<dyn Transport>, Option<client::Server>)> {
         let Launch { setup, manifest, .. } = launch;
-        let mut config = launch.tcp_config(endpoint);
+        let mut config = launch.tcp_config(endpoint, self.listeners.advertised(&manifest.peer));
         let security = setup.prober.security.clone();
         config.max_inbound_connections = self.layout.peer_connections;
         let is_tcp = setup.program.transport().is_none() && self.config.platform.is_none();

@@ -5,7 +5,12 @@ mod context;
 mod observations;
 mod sharding;
 
-pub(crate) use self::{activity::Line, context::NodeContext, sharding::Sharding};
+pub(crate) use self::{
+    activity::Line,
+    context::NodeContext,
+    observations::{Endpoints, Observations},
+    sharding::Sharding,
+};
 pub use self::{
     context::Stop,
     observations::{LeaderChange, Second},

@@ -12,7 +12,16 @@ pub(crate) struct Observations {
     /// Free and used bytes.
     pub(crate) disk: (u64, u64),
     /// Of the other nodes. An endpoint can change only with its node's incarnation.
-    pub(crate) endpoints: BTreeMap<NodeId, (Option<Incarnation>, String)>,
+    pub(crate) endpoints: BTreeMap<NodeId, Endpoints>,
+}
+
+/// What another node has advertised.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoints {
+    pub(crate) incarnation: Option<Incarnation>,
+    pub(crate) admin: String,
+    /// For clients, by flag.
+    pub(crate) listeners: BTreeMap<String, String>,
 }
 
 /// A group got a new leader.

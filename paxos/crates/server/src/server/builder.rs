@@ -44,7 +44,7 @@ use crate::{
 pub struct Server<R> {
     pub(crate) program: Program,
     pub(crate) contents: Contents<R>,
-    extras: Extras<R>,
+    pub(crate) extras: Extras<R>,
     pub(crate) extensions: Extensions<Self>,
     /// Set for a key-value service.
     pub(crate) find_engine: Option<FindEngine>,
@@ -160,7 +160,7 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
     }
 
     /// Adds HTTP routes, which are served on `--listen` and `--tls-listen`. The administrator's password does not
-    /// protect them.
+    /// protect them. With the feature `http2`, they may be gRPC services; see `paxos/book/library/grpc.md`.
     pub fn routes(mut self, routes: impl FnOnce(R) -> Router + Send + 'static) -> Self {
         self.extras.routes.push(Box::new(routes));
         self

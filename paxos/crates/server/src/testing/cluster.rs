@@ -11,7 +11,7 @@ use std::{
 };
 
 use paxos::{
-    Member, Membership, Node, NodeId, SnapshotError, StorageError, TransportError,
+    Member, Membership, Node, NodeId, SnapshotError, StateMachine as _, StorageError, TransportError,
     node::Config,
     plugins::Plugins,
     service::{Handle, Machine, Origin, Replica},
@@ -136,9 +136,7 @@ impl<S: Service> Cluster<S> {
         Self::start_configured(plugins, Arc::new(open), frequent_snapshots()).await
     }
 
-    pub(super) async fn start_configured(plugins: Plugins, open: Arc<Open<S>>, mut config: Config) -> Self {
-        // With threads, a paused clock would advance while they work.
-        config.storage_thread = false;
+    pub(super) async fn start_configured(plugins: Plugins, open: Arc<Open<S>>, config: Config) -> Self {
         let reopen = Arc::clone(&open);
         let mut cluster = Self {
             check: FinalCheck::new(Arc::new(move |directory| Ok(Box::new(reopen(directory)?)))),
@@ -284,8 +282,10 @@ impl<S: Service> Cluster<S> {
             released(|| hardware.bind(node), |it| matches!(it, TransportError::Listen { .. })).await;
         let clock = self.clock.clone();
         let builder = Node::builder(log, transport).wall_clock(move || clock.now());
-        let process =
-            builder.config(self.config.clone()).snapshots(snapshots).spawn().await.expect("the node starts");
+        let mut config = self.config.clone();
+        // A paused clock would advance while threads work.
+        config.storage_thread = machine.may_block() && !is_clock_paused();
+        let process = builder.config(config).snapshots(snapshots).spawn().await.expect("the node starts");
         let members =
             Membership::new(NODES.map(|node| Member::voter(NodeId(node), self.hardware.address(node))));
         let replica = Replica::start(&process, GROUP, Origin::Members(members), machine).await;
@@ -338,6 +338,13 @@ async fn released<T, E: fmt::Display>(open: impl Fn() -> Result<T, E>, is_busy: 
         }
         sleep(Duration::from_millis(10)).await;
     }
+}
+
+/// Tokio has no function for this.
+fn is_clock_paused() -> bool {
+    let before = Instant::now();
+    std::thread::sleep(Duration::from_micros(10));
+    Instant::now() == before
 }
 
 fn frequent_snapshots() -> Config {

@@ -30,6 +30,7 @@ mod other_protocols;
 mod own_main;
 mod point_in_time;
 mod processes;
+mod queries;
 mod recipes;
 mod remote;
 mod repairs;

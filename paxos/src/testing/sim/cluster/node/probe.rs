@@ -292,4 +292,8 @@ impl ReadView for View<'_> {
         let _ = self.inner.as_mut().map(|inner| inner.query(query));
         Ok(answer_at(self.slot))
     }
+
+    fn query_if_short(&mut self, query: Bytes) -> Option<Result<Bytes, QueryError>> {
+        (!is_one_of(3, &query)).then(|| self.query(query))
+    }
 }

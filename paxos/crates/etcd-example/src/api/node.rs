@@ -1,0 +1,48 @@
+//! Sends commands and queries to this node's replica, and turns their results into responses.
+
+use paxos::{Read, Slot, service::Replica};
+use paxos_server::kv::{Handle, KvMachine, Outcome};
+use prost::Message;
+use tonic::{Result, Status};
+
+use super::errors::{failed, rejected};
+use crate::pb::{Header, HeaderResponse};
+use crate::store::{Command, Query, Store};
+
+/// Linearizable. With `--lease-reads`, the leader needs no round trip.
+pub(super) const CURRENT: Read = Read::Lease;
+pub(super) const LOCAL: Read = Read::Stale { at_least: Slot::ZERO };
+
+#[derive(Clone)]
+pub(super) struct Api {
+    pub(super) replica: Replica<KvMachine<Store>>,
+    pub(super) store: Handle<Store>,
+}
+
+impl Api {
+    pub(super) fn new(replica: Replica<KvMachine<Store>>) -> Self {
+        Self { store: replica.handle(), replica }
+    }
+
+    pub(super) async fn call<R: Message + Default>(&self, command: Command) -> Result<R> {
+        self.decode(self.store.call(&command).await.map_err(failed)?)
+    }
+
+    pub(super) async fn query<R: Message + Default>(&self, read: Read, query: Query) -> Result<R> {
+        self.decode(self.store.query_with(read, &query).await.map_err(failed)?)
+    }
+
+    pub(super) fn header(&self, revision: i64) -> Header {
+        let group = self.replica.group();
+        let raft_term = group.leader().borrow().map_or(0, |ballot| ballot.round);
+        Header { cluster_id: group.cluster().0, member_id: group.node().0, revision, raft_term }
+    }
+
+    fn decode<R: Message + Default>(&self, outcome: Outcome<Store>) -> Result<R> {
+        let (revision, body) = outcome.map_err(rejected)?;
+        // Every response has its header in field 1, so merging sets it.
+        let header = HeaderResponse { header: Some(self.header(revision)) }.encode_to_vec();
+        let response = R::decode(body).and_then(|mut response| response.merge(&*header).map(|()| response));
+        response.map_err(|error| Status::internal(error.to_string()))
+    }
+}

@@ -1,0 +1,25 @@
+//! What the pool gives to the protocol that serves one connection.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use paxos_transports::tcp::Ticket;
+use tokio::sync::oneshot;
+
+use super::site::Site;
+
+/// How long a connection may stay open without a request.
+pub(super) const MAX_IDLE: Duration = Duration::from_mins(2);
+/// How long an evicted connection may take to finish its response.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct Session {
+    pub(super) peer: SocketAddr,
+    pub(super) site: Arc<Site>,
+    /// Protected while a complete request is being answered.
+    pub(super) ticket: Ticket,
+    /// Receives the time within which to close gracefully. If it is dropped, that is [`CLOSE_TIMEOUT`].
+    pub(super) closer: oneshot::Receiver<Duration>,
+    /// That time if the connection closes for a reason of its own.
+    #[cfg_attr(not(feature = "http2"), expect(dead_code))]
+    pub(super) drain: Duration,
+}
