@@ -1,13 +1,16 @@
 //! `kvstore export`: writes all keys and function libraries as RESP commands or JSON lines.
 
 use std::{
-    fs::File,
     io::{self, BufReader, Read, Write},
     path::{Path, PathBuf},
 };
 
 use clap::{Args, ValueEnum};
-use paxos_server::{Exit, Failure, cli::ClientOptions, terminal::NewFile};
+use paxos_server::{
+    Exit, Failure,
+    cli::ClientOptions,
+    terminal::{NewFile, open_input},
+};
 
 use crate::{
     admin::backup,
@@ -27,7 +30,7 @@ pub(super) struct ExportOptions {
     /// The output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
-    /// Export this backup instead of a running cluster
+    /// Export this backup instead of a running cluster; - for standard input
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
     #[command(flatten)]
@@ -48,7 +51,7 @@ pub(super) async fn run(options: &ExportOptions) -> Result {
     let ExportOptions { file, format, backup, client } = options;
     let (output, to) = NewFile::create(file)?;
     let (written, received) = if let Some(backup) = backup {
-        let from = File::open(backup).map_err(|error| unreadable(backup, &error.into()))?;
+        let from = open_input(backup).map_err(|error| unreadable(backup, &error.into()))?;
         (write(from, to, *format), Ok(()))
     } else {
         // The cluster streams a backup, which a thread converts at the other end of a pipe.

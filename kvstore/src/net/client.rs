@@ -284,6 +284,11 @@ impl Decoder for ReplyDecoder {
     type Error = io::Error;
 
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Value>> {
+        if buffer.starts_with(b"HTTP/") {
+            return Err(io::Error::other(
+                "that port speaks HTTP; give the address in a node's --resp or --tls-resp",
+            ));
+        }
         Value::take(buffer).map_err(io::Error::other)
     }
 

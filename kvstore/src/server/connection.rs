@@ -189,7 +189,7 @@ impl<'a> Connection<'a> {
     /// The state of a running command takes several kilobytes, which an idle connection frees with its buffers.
     async fn run(&mut self) -> Result<(), Failure> {
         loop {
-            self.socket.exchange(Some(0), false, pin!(self.session.handle.wakeup.notified())).await?;
+            self.socket.exchange(Some(0), pin!(self.session.handle.wakeup.notified())).await?;
             if let Some(reason) = self.session.handle.disconnect_reason() {
                 return Err(Failure::Dropped(reason));
             }
@@ -417,7 +417,7 @@ impl<'a> Connection<'a> {
             tokio::select! {
                 biased;
                 () = reservation.extend(&self.budget.input, needed) => {}
-                event = self.socket.exchange(None, false, wakeup.as_mut()) => return Ok(event?),
+                event = self.socket.exchange(None, wakeup.as_mut()) => return Ok(event?),
             }
         }
         let is_full = self.socket.backlog_bytes() as u64 > self.env.services.tuning.one_client.get();
@@ -426,7 +426,7 @@ impl<'a> Connection<'a> {
         } else {
             (self.session.handle.outbox.time_left(), Disconnect::PushLimit)
         };
-        let exchange = pin!(self.socket.exchange((!is_full).then_some(wanted_bytes), is_stalled, wakeup));
+        let exchange = pin!(self.socket.exchange((!is_full).then_some(wanted_bytes), wakeup));
         let exchange = reservation.while_receiving(exchange);
         match limit {
             None => Ok(exchange.await?),

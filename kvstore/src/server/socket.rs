@@ -25,11 +25,11 @@ use crate::{
 /// The size of a read starts at the minimum, and grows while reads fill it.
 const MIN_READ_BYTES: usize = 8 << 10;
 const MAX_READ_BYTES: usize = 64 << 10;
-/// How long a client may go without reading while its buffers are full or its connection is closing.
+/// How long a client may go without reading while its buffers are full.
 pub(super) const MAX_STALL: Duration = Duration::from_secs(5);
 /// After the server's FIN, the socket is closed once the client has been silent this long ...
 const LINGER: Duration = Duration::from_millis(500);
-/// ... and at the latest after this long.
+/// ... and at the latest this long after it has last read something.
 const MAX_LINGER: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,24 +115,17 @@ impl Socket {
 
     /// Writes replies and reads input until something happens. It is cancel safe.
     ///
-    /// `wanted_bytes` is how much the parser still needs, or `None` to read nothing. A write ends the call
-    /// only if nothing is being read, if it was the last one, or if it frees the reply capacity that the next
-    /// command is waiting for (`is_stalled`).
+    /// `wanted_bytes` is how much the parser still needs, or `None` to read nothing. Any write ends the call, so that a client
+    /// that reads a large reply is neither idle nor stalled.
     pub(super) async fn exchange(
         &mut self,
         wanted_bytes: Option<usize>,
-        is_stalled: bool,
         mut wakeup: Pin<&mut impl Future<Output = ()>>,
     ) -> io::Result<Event> {
         let wanted_bytes = wanted_bytes.filter(|_| !self.is_eof);
         self.was_idle = false;
         poll_fn(|context| {
-            let has_written = self.poll_write(context)?;
-            if has_written
-                && (wanted_bytes.is_none()
-                    || self.replies.bytes.is_empty()
-                    || (is_stalled && self.replies.has_capacity()))
-            {
+            if self.poll_write(context)? {
                 return Poll::Ready(Ok(Event::Written));
             }
             if let Some(wanted_bytes) = wanted_bytes
@@ -195,7 +188,7 @@ impl Socket {
     /// Writes the last replies and sends FIN. Further input is read and discarded: closing a socket with
     /// unread data resets the connection, which can destroy replies in flight.
     pub(super) async fn close(&mut self) -> io::Result<()> {
-        let deadline = Instant::now() + MAX_LINGER;
+        let mut deadline = Instant::now() + MAX_LINGER;
         let mut is_shut_down = false;
         loop {
             self.input.clear();
@@ -207,12 +200,13 @@ impl Socket {
             if is_shut_down && self.is_eof {
                 return Ok(());
             }
-            let limit = deadline.min(Instant::now() + if is_shut_down { LINGER } else { MAX_STALL });
-            match timeout_at(limit, self.exchange(Some(0), true, pin!(pending()))).await {
-                Ok(event) => event?,
+            let limit = if is_shut_down { deadline.min(Instant::now() + LINGER) } else { deadline };
+            match timeout_at(limit, self.exchange(Some(0), pin!(pending()))).await {
+                Ok(Ok(Event::Written)) => deadline = Instant::now() + MAX_LINGER,
+                Ok(event) => _ = event?,
                 Err(_) if is_shut_down => return Ok(()),
                 Err(elapsed) => return Err(elapsed.into()),
-            };
+            }
         }
     }
 }

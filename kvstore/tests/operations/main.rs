@@ -19,6 +19,7 @@ mod monitoring;
 #[rustfmt::skip]
 mod released_api;
 mod resources;
+mod scripting;
 mod startup;
 mod strangers;
 #[cfg(feature = "tls")]

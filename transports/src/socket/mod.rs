@@ -2,6 +2,7 @@
 
 mod backoff;
 pub(crate) mod eviction;
+mod resolver;
 #[cfg_attr(not(feature = "tls"), path = "no_session.rs")]
 mod session;
 mod stream;

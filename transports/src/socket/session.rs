@@ -11,7 +11,7 @@ use rustls::{
     AlertDescription, CertificateError, Connection, Error, InvalidMessage,
     pki_types::{CertificateDer, UnixTime},
 };
-use tokio::{io::ReadBuf, net::TcpStream};
+use tokio::{io::ReadBuf, net::TcpStream, sync::Mutex, task::yield_now};
 use x509_cert::der::DateTime;
 
 use super::tls_error::TlsError;
@@ -31,7 +31,14 @@ pub(crate) struct Session {
 
 impl Session {
     /// Performs the TLS handshake.
-    pub(crate) async fn begin(connection: impl Into<Connection>, socket: &TcpStream) -> io::Result<Self> {
+    ///
+    /// A step can take a millisecond, and thousands may be due at once. So those that share a `queue` compute one at a time, and all other
+    /// tasks run in between.
+    pub(crate) async fn begin(
+        connection: impl Into<Connection>,
+        socket: &TcpStream,
+        queue: &Mutex<()>,
+    ) -> io::Result<Self> {
         let mut session = Self { connection: connection.into(), received: BytesMut::new(), unreported: 0 };
         loop {
             match session.flush(socket) {
@@ -44,9 +51,15 @@ impl Session {
             if !session.connection.is_handshaking() {
                 return Ok(session);
             }
-            match session.receive(socket) {
+            if session.received.is_empty() {
+                socket.readable().await?;
+            }
+            let _first = queue.lock().await;
+            let received = session.receive(socket);
+            yield_now().await;
+            match received {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => socket.readable().await?,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 received => _ = received?,
             }
         }
@@ -161,6 +174,9 @@ pub(crate) fn describe(error: &Error) -> String {
         Error::NoCertificatesPresented => "the other side presented no certificate".into(),
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "the other side's certificate is not signed by a trusted CA".into()
+        }
+        Error::InvalidCertificate(CertificateError::Revoked) => {
+            "the other side's certificate is on a revocation list in the CA file".into()
         }
         Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
             format!("the other side's certificate expired at {}", date(*not_after))

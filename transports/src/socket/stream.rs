@@ -12,7 +12,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::session::Session;
+use super::{resolver::resolve, session::Session};
 use crate::lock::locked;
 
 /// A TCP connection, with TLS or without.
@@ -97,7 +97,7 @@ impl Stream {
 }
 
 pub(crate) async fn connect(address: &str) -> io::Result<TcpStream> {
-    let socket = TcpStream::connect(address).await?;
+    let socket = TcpStream::connect(&*resolve(address).await?).await?;
     socket.set_nodelay(true)?;
     Ok(socket)
 }

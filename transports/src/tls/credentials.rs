@@ -1,7 +1,7 @@
 //! A certificate, its private key, and the trusted CAs.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     ops::Range,
     path::PathBuf,
@@ -11,10 +11,10 @@ use std::{
 
 use rustls::{
     ClientConfig, ClientConnection, ServerConfig, ServerConnection,
-    client::Resumption,
+    client::{Resumption, VerifierBuilderError},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
-    server::danger::ClientCertVerifier as _,
+    server::{NoServerSessionStorage, danger::ClientCertVerifier as _},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::net::TcpStream;
@@ -23,7 +23,7 @@ use super::{
     certificate::{Certificate, authority_periods, chain_periods, first_end},
     defect::Defect,
     names::server_name,
-    pem::{certificates, key},
+    pem::{certificates, key, revocation_lists},
     requirement::{Requirement, Subject},
     verifier::Verifier,
 };
@@ -57,6 +57,8 @@ pub struct Credentials {
     current: Arc<RwLock<Arc<Loaded>>>,
     /// Each use of the credentials adds its own.
     requirements: Arc<Mutex<BTreeSet<Requirement>>>,
+    /// The queue of handshakes at each port, so that a storm of clients does not delay a peer.
+    queues: Arc<Mutex<BTreeMap<u16, Arc<tokio::sync::Mutex<()>>>>>,
 }
 
 /// The parsed contents of the files.
@@ -84,6 +86,7 @@ impl Credentials {
             files: Arc::new(files),
             current: Arc::new(RwLock::new(Arc::new(loaded))),
             requirements: Arc::new(Mutex::new([Requirement::Version3, Requirement::Dates].into())),
+            queues: Arc::default(),
         })
     }
 
@@ -259,7 +262,9 @@ impl Credentials {
             Arc::make_mut(&mut config).alpn_protocols = protocols.iter().map(|&name| name.into()).collect();
         }
         let connection = ServerConnection::new(config).map_err(io::Error::other)?;
-        let session = Session::begin(connection, &socket).await?;
+        let port = socket.local_addr()?.port();
+        let queue = Arc::clone(locked(&self.queues).entry(port).or_default());
+        let session = Session::begin(connection, &socket, &queue).await?;
         Ok(Stream::with_tls(socket, session))
     }
 
@@ -273,7 +278,7 @@ impl Credentials {
         let config = self.current().connect.clone();
         let config = config.ok_or_else(|| TlsError("connecting with TLS requires trusted CAs".into()))?;
         let connection = ClientConnection::new(config, server_name(host)?).map_err(io::Error::other)?;
-        let session = Session::begin(connection, &socket).await?;
+        let session = Session::begin(connection, &socket, &tokio::sync::Mutex::default()).await?;
         Ok(Stream::with_tls(socket, session))
     }
 
@@ -341,8 +346,16 @@ impl Loaded {
         let verifier = match &files.authorities {
             None => None,
             Some(path) => {
-                Some(Arc::new(Verifier::new(certificates(path, next())?, &provider).map_err(|_| {
-                    TlsError(format!("{} contains no usable CA certificate", path.display()))
+                let text = next();
+                let verifier =
+                    Verifier::new(certificates(path, text)?, revocation_lists(path, text)?, &provider);
+                Some(Arc::new(verifier.map_err(|error| match error {
+                    VerifierBuilderError::InvalidCrl(why) => TlsError(format!(
+                        "{} contains an unusable revocation list ({why:?}); it must be a complete list of version 2, for which \
+                         `openssl ca` needs the setting crlnumber",
+                        path.display()
+                    )),
+                    _ => TlsError(format!("{} contains no usable CA certificate", path.display())),
                 })?))
             }
         };
@@ -357,7 +370,13 @@ impl Loaded {
                 (Callers::Certified, None) => return Ok(None),
                 (Callers::Certified, Some(verifier)) => builder.with_client_cert_verifier(verifier.clone()),
             };
-            Ok(Some(Arc::new(builder.with_cert_resolver(own.clone()))))
+            let mut config = builder.with_cert_resolver(own.clone());
+            if callers == Callers::Certified {
+                // A resumed session verifies no certificate, so it would admit one that has expired since.
+                config.session_storage = Arc::new(NoServerSessionStorage {});
+                config.send_tls13_tickets = 0;
+            }
+            Ok(Some(Arc::new(config)))
         };
         let connect = || {
             let Some(verifier) = &verifier else { return Ok(None) };

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rustls::pki_types::{
-    CertificateDer, PrivateKeyDer,
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
     pem::{Error, PemObject},
 };
 
@@ -25,6 +25,15 @@ pub(super) fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDe
         }
         Err(error) => Err(TlsError(format!("{} is damaged: {error}", path.display()))),
     }
+}
+
+pub(super) fn revocation_lists(
+    path: &Path,
+    text: &[u8],
+) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    let found: Result<_, _> =
+        CertificateRevocationListDer::pem_slice_iter(normalize(text).as_bytes()).collect();
+    found.map_err(|error| TlsError(format!("{} is damaged: {error}", path.display())))
 }
 
 pub(super) fn key(path: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {

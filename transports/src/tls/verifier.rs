@@ -17,7 +17,7 @@ use rustls::{
         verify_server_name,
     },
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime},
     server::{
         ParsedCertificate, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
@@ -38,18 +38,22 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// Fails if no certificate in `trusted` is usable.
+    /// Fails if no certificate in `trusted` is usable, or a revocation list is not. Of several `lists` from one CA, the last counts. A CA needs none.
     pub(super) fn new(
         trusted: Vec<CertificateDer<'static>>,
+        mut lists: Vec<CertificateRevocationListDer<'static>>,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         let roots = Arc::new(roots);
+        lists.reverse();
+        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
+        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
         Ok(Self {
             trusted,
-            servers: WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?,
-            clients: WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?,
+            servers: servers.with_crls(lists.clone()).allow_unknown_revocation_status().build()?,
+            clients: clients.with_crls(lists).allow_unknown_revocation_status().build()?,
         })
     }
 
@@ -114,6 +118,10 @@ impl Verifier {
     }
 }
 
+const fn is_revoked<T>(verified: &Result<T, Error>) -> bool {
+    matches!(verified, Err(Error::InvalidCertificate(CertificateError::Revoked)))
+}
+
 const fn purpose(host: Option<&str>) -> ObjectIdentifier {
     if host.is_some() { ID_KP_SERVER_AUTH } else { ID_KP_CLIENT_AUTH }
 }
@@ -127,12 +135,13 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = if self.is_pinned(certificate, ID_KP_SERVER_AUTH, now) {
+        let chained = self.servers.verify_server_cert(certificate, intermediates, name, ocsp_response, now);
+        let verified = if !is_revoked(&chained) && self.is_pinned(certificate, ID_KP_SERVER_AUTH, now) {
             ParsedCertificate::try_from(certificate)
                 .and_then(|parsed| verify_server_name(&parsed, name))
                 .map(|()| ServerCertVerified::assertion())
         } else {
-            self.servers.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
+            chained
         };
         verified.map_err(|error| self.explain(error, certificate, Some(&name.to_str())))
     }
@@ -171,10 +180,11 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = if self.is_pinned(certificate, ID_KP_CLIENT_AUTH, now) {
+        let chained = self.clients.verify_client_cert(certificate, intermediates, now);
+        let verified = if !is_revoked(&chained) && self.is_pinned(certificate, ID_KP_CLIENT_AUTH, now) {
             ParsedCertificate::try_from(certificate).map(|_| ClientCertVerified::assertion())
         } else {
-            self.clients.verify_client_cert(certificate, intermediates, now)
+            chained
         };
         verified.map_err(|error| self.explain(error, certificate, None))
     }
@@ -247,11 +257,55 @@ mod tests {
             let own = own.signed_by(&key, &Issuer::new(middle, middle_key)).unwrap();
             #[allow(deprecated, reason = "the provider that `Credentials` uses")]
             let provider = Arc::new(rustls::crypto::ring::default_provider());
-            let verifier = Verifier::new(vec![trusted], &provider).unwrap();
+            let verifier = Verifier::new(vec![trusted], Vec::new(), &provider).unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_hours(55 * 365 * 24));
             let error = verifier.verify_node(own.der(), &[intermediate.der().clone()], now).unwrap_err();
             let text = crate::socket::describe(&error);
             assert!(text.starts_with("an intermediate certificate") && text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_last_revocation_list_of_a_ca_counts_also_for_a_certificate_in_the_ca_file() {
+        let mut ca = params(&[]);
+        ca.distinguished_name.push(DnType::CommonName, "root");
+        let ca = rcgen::CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
+        let issued = [1_u64, 2, 3].map(|serial| {
+            let mut own = params(&[]);
+            own.is_ca = IsCa::NoCa;
+            own.serial_number = Some(serial.into());
+            own.signed_by(&KeyPair::generate().unwrap(), &ca).unwrap().der().clone()
+        });
+        let list = |serials: &[u64]| {
+            let time = date_time_ymd(2021, 1, 1);
+            let revoke = |&serial: &u64| rcgen::RevokedCertParams {
+                serial_number: serial.into(),
+                revocation_time: time,
+                reason_code: None,
+                invalidity_date: None,
+            };
+            let list = rcgen::CertificateRevocationListParams {
+                this_update: time,
+                next_update: date_time_ymd(2022, 1, 1),
+                crl_number: 1.into(),
+                issuing_distribution_point: None,
+                revoked_certs: serials.iter().map(revoke).collect(),
+                key_identifier_method: rcgen::KeyIdMethod::Sha256,
+            };
+            list.signed_by(&ca).unwrap().der().clone()
+        };
+        #[allow(deprecated, reason = "the provider that `Credentials` uses")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let trusted = vec![ca.der().clone(), issued[2].clone()];
+        assert!(Verifier::new(trusted.clone(), vec![vec![1].into()], &provider).is_err());
+        let verifier = Verifier::new(trusted, vec![list(&[]), list(&[2, 3])], &provider).unwrap();
+        let now = UnixTime::since_unix_epoch(Duration::from_hours(55 * 365 * 24));
+        for (certificate, is_valid) in issued.iter().zip([true, false, false]) {
+            let server = verifier.verify_server_cert(certificate, &[], &"db".try_into().unwrap(), &[], now);
+            assert_eq!(
+                [server.is_ok(), verifier.verify_client_cert(certificate, &[], now).is_ok()],
+                [is_valid; 2]
+            );
         }
     }
 
@@ -269,7 +323,7 @@ mod tests {
         #[allow(deprecated, reason = "the provider that `Credentials` uses")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let trusted = vec![listed.clone(), server_only.clone(), client_only.clone(), constrained.clone()];
-        let verifier = Verifier::new(trusted, &provider).unwrap();
+        let verifier = Verifier::new(trusted, Vec::new(), &provider).unwrap();
         for (certificate, host, year, as_server, as_client) in [
             (&listed, "db", 2025, true, true),
             (&listed, "other", 2025, false, true),

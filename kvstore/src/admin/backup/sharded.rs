@@ -3,14 +3,18 @@
 //! All nodes begin before any data is read, so the backup contains every write that was acknowledged before that.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io::{self, Read, Write},
     time::Duration,
 };
 
 use bytes::{Buf as _, Bytes};
 use paxos_server::{Exit, Failure, admin::PlacementReport, terminal::with_progress};
-use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
+use tokio::{
+    sync::mpsc,
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 
 use super::chunks::{begin_part, cannot_write, interrupted, next_chunk};
 use crate::{
@@ -24,6 +28,8 @@ use crate::{
 /// Groups may move, and nodes may fail, between reading the placement and beginning.
 const ATTEMPTS: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A node abandons a backup whose client is silent for a minute.
+const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 const BUFFERED_CHUNKS: usize = 2;
 
 pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Result<Header> {
@@ -37,8 +43,17 @@ pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Re
         merge(&whole, parts.into_iter().map(|part| ChunkReader(part, Bytes::new())), ChunkWriter::new(output))
     });
     let download = async {
-        for (mut client, sender) in clients.into_iter().zip(senders) {
+        let mut waiting: VecDeque<_> = clients.into_iter().zip(senders).collect();
+        let mut next_wait = Instant::now();
+        while let Some((mut client, sender)) = waiting.pop_front() {
             while let Some(chunk) = next_chunk(&mut client).await? {
+                if next_wait <= Instant::now() {
+                    next_wait = Instant::now() + WAIT_INTERVAL;
+                    for (other, _) in &mut waiting {
+                        // A node of release 0.2.5 replies with an error, and needs no reminder.
+                        other.call(&[b"KV.BACKUP", b"WAIT"]).await.map_err(interrupted)?;
+                    }
+                }
                 // The merge has failed, and reports why.
                 if sender.send(chunk).await.is_err() {
                     return Ok(());

@@ -97,6 +97,8 @@ fn read_stream(
 ) -> Result<()> {
     let mut head = Vec::new();
     from.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+    paxos_server::terminal::refuse_compressed(&head)
+        .map_err(|why| anyhow::anyhow!("{why}, and pipe that into 'kvstore import -'"))?;
     let mut from = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(head.clone()).chain(from));
     let is_base = path.is_some_and(|path| has_suffix(path, ".base.rdb") || has_suffix(path, ".base.aof"));
     if is_base {
@@ -120,7 +122,6 @@ fn read_stream(
         [b'*' | b'#', ..] => replay_single(from, cache, sink)?.finish(sink),
         [b'k', ..] => read_backup(from, sink),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => bail!("it is UTF-16 text; save JSON lines as UTF-8"),
-        [0x1f, 0x8b, ..] => bail!("it is compressed; use 'gzip -dc FILE | kvstore import -'"),
         text if text.strip_prefix(UTF8_BOM).unwrap_or(text).trim_ascii_start().starts_with(b"{") => {
             if text.starts_with(UTF8_BOM) {
                 from.read_exact(&mut [0; UTF8_BOM.len()])?;

@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Row] = &[
         Flags::ADMIN.and(Flags::NO_MULTI).and(Flags::NOSCRIPT),
         run_async!(backup),
         "Streams a backup: BEGIN [group ...] returns its header, and NEXT the next chunk, which is empty at the end. \
-         RESCUE is like BEGIN, but accepts the state before a poison command",
+         RESCUE is like BEGIN, but accepts the state before a poison command. WAIT postpones the timeout of a minute",
     ),
     Row::new(
         "kv.leader",
@@ -337,17 +337,24 @@ fn backup_replicas(cluster: &Cluster, args: Args<'_>) -> Result<Vec<Arc<Replica>
 }
 
 async fn backup(cx: &mut Context<'_>) -> HandlerResult {
+    cx.session.handle.is_backup_due.store(false, Relaxed);
+    if is(cx.args.get(1), "WAIT") && cx.args.len() == 2 {
+        cx.session.handle.is_backup_due.store(cx.local.backup.is_some(), Relaxed);
+        write::ok(cx.reply);
+        return Ok(());
+    }
     if is(cx.args.get(1), "NEXT") && cx.args.len() == 2 {
         let stream = cx.local.backup.as_mut();
         let stream =
             stream.ok_or_else(|| invalid!("no backup has begun on this connection; send KV.BACKUP BEGIN"))?;
         let chunk = stream.next().await.map_err(|error| invalid!("the backup failed: {error}"))?;
+        cx.session.handle.is_backup_due.store(chunk.is_some(), Relaxed);
         write::bulk(cx.reply, &chunk.unwrap_or_default());
         return Ok(());
     }
     let may_rescue = is(cx.args.get(1), "RESCUE");
     if !may_rescue && !is(cx.args.get(1), "BEGIN") {
-        return Err(invalid!("unknown subcommand. Try BEGIN, RESCUE or NEXT."));
+        return Err(invalid!("unknown subcommand. Try BEGIN, RESCUE, NEXT or WAIT."));
     }
     // Cancels this connection's previous backup, which releases its memory.
     cx.local.backup = None;
@@ -360,6 +367,8 @@ async fn backup(cx: &mut Context<'_>) -> HandlerResult {
         BackupError::Busy => RequestError::Busy(error.to_string()),
     })?;
     cx.local.backup = Some(stream);
+    // The client reads the parts of a sharded cluster in turn, and one of release 0.2.5 sends no `WAIT` meanwhile.
+    cx.session.handle.is_backup_due.store(cx.args.len() == 2, Relaxed);
     cx.json(&header)
 }
 

@@ -119,8 +119,16 @@ async fn reset(env: Env<'_>, names: Args<'_>) -> HandlerResult {
     env.services.config.reset(&settings).await
 }
 
+const TLS_ADVICE: &str = "; TLS is set by the flags of 'serve'. To renew a certificate, replace the files in --tls-cert and \
+    --tls-key, which the node rereads within 10 s";
+
 fn find(subcommand: &str, name: &[u8]) -> Result<&'static Setting, RequestError> {
     Setting::find(name).ok_or_else(|| {
-        invalid!("Unknown option or number of arguments for CONFIG {subcommand} - '{}'", excerpt(name))
+        let is_tls = name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"tls-"));
+        let advice = if is_tls { TLS_ADVICE } else { "" };
+        invalid!(
+            "Unknown option or number of arguments for CONFIG {subcommand} - '{}'{advice}",
+            excerpt(name)
+        )
     })
 }

@@ -70,6 +70,8 @@ pub(crate) struct ClientHandle {
     pub(crate) interrupt: Notify,
     /// Keeps the connection open after quorum loss: a backup needs no other node, and may be the last chance.
     pub(crate) is_reading_backup: AtomicBool,
+    /// The client of a backup must send its next command soon.
+    pub(crate) is_backup_due: AtomicBool,
     /// The client can subscribe without a login, so it receives only Sentinel events.
     pub(crate) is_public: bool,
     /// The bytes of commands and of replies that are buffered because the client does not read.

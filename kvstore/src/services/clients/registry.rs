@@ -19,6 +19,8 @@ use super::{
 use crate::settings::Tuning;
 
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A backup retains the values that are overwritten while it runs, and only a few may run at once.
+const MAX_BACKUP_STALL: Duration = Duration::from_mins(1);
 /// A connection releases its buffers after this long without traffic.
 const BUFFER_LIFETIME: Duration = Duration::from_secs(1);
 /// While all buffers together exceed this or `maxmemory-clients`, a connection releases its own whenever they are empty.
@@ -152,7 +154,7 @@ impl Clients {
         self.buffered_bytes.load(Relaxed)
     }
 
-    /// Wakes the connections with stale buffers, and enforces the `timeout` setting, except while `is_paused`. Never returns.
+    /// Wakes the connections with stale buffers, ends stalled backups, and enforces the `timeout` setting, except while `is_paused`. Never returns.
     pub(crate) async fn watch_idle(&self, is_paused: impl Fn() -> bool) {
         loop {
             tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
@@ -162,6 +164,19 @@ impl Clients {
                     .filter(|it| Self::has_stale_buffers(it))
                     .for_each(|it| it.handle.wakeup.notify_one());
             }
+            self.for_each(|session| {
+                let is_due = &session.handle.is_backup_due;
+                if is_due.load(Relaxed)
+                    && session.idle_time() > MAX_BACKUP_STALL
+                    && is_due.swap(false, Relaxed)
+                {
+                    tracing::warn!(
+                        client = session.id,
+                        "abandoning a backup whose client has stopped reading"
+                    );
+                    session.handle.drain();
+                }
+            });
             let timeout = Duration::from_secs(self.tuning.idle_seconds.get());
             if timeout.is_zero() || is_paused() {
                 continue;

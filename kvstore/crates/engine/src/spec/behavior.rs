@@ -89,6 +89,8 @@ pub(crate) struct Behavior {
     pub(crate) copies_whole_streams: bool,
     /// `TICK` removes expired idempotent IDs.
     pub(crate) expires_idempotent_ids: bool,
+    /// `DUMP` uses compact encodings and compression.
+    pub(crate) compacts_dumps: bool,
 }
 
 const V1: Behavior = Behavior {
@@ -138,6 +140,7 @@ const V1: Behavior = Behavior {
     orders_releases: false,
     copies_whole_streams: false,
     expires_idempotent_ids: false,
+    compacts_dumps: false,
 };
 
 const V2: Behavior = Behavior { has_ttl_options: true, has_only_strings: false, ..V1 };
@@ -211,8 +214,7 @@ const V6: Behavior = Behavior {
 const V7: Behavior =
     Behavior { orders_releases: true, copies_whole_streams: true, expires_idempotent_ids: true, ..V6 };
 
-/// It only adds an operation.
-const V8: Behavior = V7;
+const V8: Behavior = Behavior { compacts_dumps: true, ..V7 };
 
 impl Behavior {
     #[inline]

@@ -1,11 +1,11 @@
 //! `backup`: saves, verifies and inspects backups, in files and at URLs.
 
 use std::{
-    fs::File,
-    io::{BufReader, Read, Write},
+    io::{Read, Write},
     path::{Path, PathBuf},
 };
 
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 
 use super::{
@@ -20,8 +20,8 @@ use crate::{
     net::is_url,
     program::Program,
     terminal::{
-        NewFile, block_on, eprint_line, is_standard_output, print_line, progress_bar, scratch_directory,
-        unless_interrupted,
+        NewFile, Scratch, block_on, eprint_line, is_standard_output, open_sized_input, print_line,
+        progress_bar, scratch_directory, unless_interrupted,
     },
 };
 
@@ -50,11 +50,16 @@ pub(crate) enum BackupCommand {
     Verify(InspectOptions),
     /// Show a backup's header, without reading the rest
     Show(InspectOptions),
+    #[command(hide = true)]
+    Restore {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        ignored: Vec<String>,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InspectOptions {
-    /// The backup: a file or a URL
+    /// The backup: a file, a URL, or - for standard input
     pub file: PathBuf,
     /// The output format
     #[arg(short, long, env = "PROGRAM_OUTPUT", value_enum, default_value_t)]
@@ -78,7 +83,9 @@ async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupF
                 let read = data_dir.iter().map(|directory| Directory::read(program, directory));
                 let directories = read.collect::<Result<Vec<_>>>()?;
                 let scratch = scratch_directory(file);
-                let salvage = format.salvage(&directories, &scratch, writer);
+                let scratch = Scratch::create(&scratch)
+                    .with_context(|| format!("cannot write to {}", scratch.display()))?;
+                let salvage = format.salvage(&directories, scratch.path(), writer);
                 let saved = if *replaced { with_replaced_states(salvage).await } else { salvage.await };
                 saved.map_err(|error| {
                     let names: Vec<_> = data_dir.iter().map(|it| it.display().to_string()).collect();
@@ -93,6 +100,11 @@ async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupF
                 return Ok(Exit::Ok);
             }
             (client.output, format!("saved {name}: {line}"), json)
+        }
+        BackupCommand::Restore { .. } => {
+            return Err(Failure::usage(format!(
+                "a backup is restored into a new cluster: start each node on an empty data directory with '{program} serve --restore FILE'"
+            )));
         }
         BackupCommand::Verify(options) => {
             let Summary { line, json, .. } =
@@ -117,9 +129,8 @@ impl InspectOptions {
             let missing = || self.unusable("there is no such object; for an archive, see 'archive list'");
             return Ok(open_backup(&store)?.ok_or_else(missing)?);
         }
-        let opened =
-            File::open(&self.file).and_then(|file| Ok(progress_bar(file.metadata()?.len()).wrap_read(file)));
-        Ok(Box::new(BufReader::with_capacity(256 << 10, opened.map_err(|error| self.unusable(error))?)))
+        let (input, bytes) = open_sized_input(&self.file).map_err(|error| self.unusable(error))?;
+        Ok(if bytes > 0 { Box::new(progress_bar(bytes).wrap_read(input)) } else { Box::new(input) })
     }
 
     fn unusable(&self, why: impl ToString) -> Failure {

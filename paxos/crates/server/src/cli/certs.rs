@@ -1,27 +1,36 @@
-//! `certs`: creates a CA and certificates for testing TLS.
+//! `certs`: creates, renews and adds to a CA and certificates for testing TLS.
 
 use std::{
     collections::BTreeSet,
-    fs::DirBuilder,
+    fs::{self, DirBuilder},
     io::Write as _,
-    os::unix::fs::DirBuilderExt as _,
+    net::IpAddr,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown},
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
+use base64::prelude::*;
 use clap::Args;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType,
     ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
     IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
+use x509_cert::{
+    Certificate,
+    der::Decode as _,
+    ext::pkix::{SubjectAltName, name::GeneralName},
+};
 
 use crate::{
     failure::{Exit, Result},
     program::Program,
-    terminal::print_line,
+    terminal::{NewFile, print_line},
 };
+
+type Authority = CertifiedIssuer<'static, KeyPair>;
 
 #[derive(Debug, Args)]
 pub(crate) struct CertsOptions {
@@ -33,21 +42,44 @@ pub(crate) struct CertsOptions {
     /// The validity period, in days
     #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
+    /// Renew the CA and all certificates in the directory. They keep their keys and names, so nodes may get the new files in any order
+    #[arg(long, conflicts_with_all = ["nodes", "add"])]
+    renew: bool,
+    /// Add the certificate of a node to the directory, as in 4=db4.example
+    #[arg(long, value_name = "ID=HOST", value_delimiter = ',', conflicts_with = "nodes")]
+    add: Vec<String>,
 }
 
 /// Creates a CA, a certificate for each node, and one for clients. The instructions that it prints include
 /// the flags of the program's `listeners`, and advice for its `clients`, in which `DIR` stands for the directory.
 pub(crate) fn run(options: &CertsOptions, program: Program, listeners: &str, clients: &str) -> Result {
-    let CertsOptions { directory, nodes, days } = options;
-    let nodes: Vec<_> = nodes.iter().enumerate().map(|(at, node)| node_and_host(at, node)).collect();
-    generate(program, directory, &nodes, *days).context("cannot create the certificates")?;
+    let CertsOptions { directory, nodes, days, renew: is_renewal, add } = options;
     let at = directory.display();
-    print_line!(
-        "{at} contains a CA, certificates for {} nodes and one for clients, valid for {days} days.\n\
-         They are for testing: anyone who can read ca.key can impersonate a node.\n\
-         In production, use your own CA and keep its key off the nodes.",
-        nodes.len()
-    );
+    if *is_renewal {
+        let count = renew(program, directory, *days).context("cannot renew the certificates")?;
+        print_line!(
+            "ca.crt and {count} certificates in {at} are valid for {days} days from now.\n\
+             Copy them to the nodes and the clients. A node needs no restart."
+        );
+        return Ok(Exit::Ok);
+    }
+    let nodes = if add.is_empty() { nodes } else { add };
+    let nodes: Vec<_> = nodes.iter().enumerate().map(|(at, node)| node_and_host(at, node)).collect();
+    if add.is_empty() {
+        generate(program, directory, &nodes, *days).context("cannot create the certificates")?;
+        print_line!(
+            "{at} contains a CA, certificates for {} nodes and one for clients, valid for {days} days.\n\
+             They are for testing: anyone who can read ca.key can impersonate a node.\n\
+             In production, use your own CA and keep its key off the nodes.",
+            nodes.len()
+        );
+    } else {
+        let add = || {
+            ensure!(add.iter().all(|node| node.contains('=')), "write each node as ID=HOST");
+            issue_nodes(program, directory, &load_authority(program, directory, *days)?, &nodes, *days)
+        };
+        add().context("cannot add the certificate")?;
+    }
     for (id, _) in &nodes {
         print_line!(
             "\nnode {id}, in addition to its other flags:\n  --tls-cert {at}/node-{id}.crt \
@@ -72,44 +104,174 @@ fn node_and_host(at: usize, node: &str) -> (String, &str) {
 }
 
 fn generate(program: Program, directory: &Path, nodes: &[(String, &str)], days: u32) -> anyhow::Result<()> {
-    let advice = || format!("{} must be a new directory that this user can create", directory.display());
+    let advice = || {
+        format!(
+            "{} must be a new directory that this user can create; for an existing one, see --renew and --add",
+            directory.display()
+        )
+    };
     DirBuilder::new().recursive(true).mode(0o700).create(directory).with_context(advice)?;
-    let write = |name: &str, certificate: String, key: &KeyPair| {
-        [("crt", certificate), ("key", key.serialize_pem())].iter().try_for_each(|(extension, pem)| {
-            let path = directory.join(format!("{name}.{extension}"));
-            paxos::directory::private().write(true).create_new(true).open(path)?.write_all(pem.as_bytes())
-        })
-    };
-    let mut ca = params(&format!("{program} test CA {:08x}", fastrand::u32(..)), &[], days)?;
-    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?;
-    write("ca", ca.pem(), ca.key()).with_context(advice)?;
-
-    let issue = |name: &str, hosts: &[&str], purposes: &[_]| {
-        let mut params = params(name, hosts, days)?;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = purposes.to_vec();
-        // Strict verifiers, such as Python 3.13's, require both key identifiers. rcgen writes the subject key
-        // identifier only if it also writes the basic constraints.
-        params.use_authority_key_identifier_extension = true;
-        params.is_ca = IsCa::ExplicitNoCa;
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        write(name, params.signed_by(&key, &ca)?.pem(), &key).with_context(advice)
-    };
-    // This name is in every node's certificate and in no other, for `--tls-peer-name`.
-    let peer_name = format!("{program}-node");
-    for (id, host) in nodes {
-        let hosts = [*host, &peer_name, "localhost", "127.0.0.1", "::1"];
-        issue(&format!("node-{id}"), &hosts, &[ServerAuth, ClientAuth])?;
-    }
-    issue("client", &[], &[ClientAuth])
+    let name = format!("{program} test CA {:08x}", fastrand::u32(..));
+    let ca = authority(&name, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, days)?;
+    create(directory, "ca", &ca.pem(), ca.key()).with_context(advice)?;
+    issue_nodes(program, directory, &ca, nodes, days)?;
+    issue(directory, &ca, "client", &[], days)
 }
 
-fn params(name: &str, hosts: &[&str], days: u32) -> Result<CertificateParams, rcgen::Error> {
-    let hosts: BTreeSet<String> = hosts.iter().map(ToString::to_string).collect();
+fn issue_nodes(
+    program: Program,
+    directory: &Path,
+    ca: &Authority,
+    nodes: &[(String, &str)],
+    days: u32,
+) -> anyhow::Result<()> {
+    // This name is in every node's certificate and in no other, for `--tls-peer-name`.
+    let peer_name = format!("{program}-node");
+    nodes.iter().try_for_each(|(id, host)| {
+        let hosts = [*host, &peer_name, "localhost", "127.0.0.1", "::1"].map(String::from);
+        issue(directory, ca, &format!("node-{id}"), &hosts, days)
+    })
+}
+
+fn issue(directory: &Path, ca: &Authority, name: &str, hosts: &[String], days: u32) -> anyhow::Result<()> {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    create(directory, name, &sign(ca, name, hosts, &key, days)?, &key)
+}
+
+fn create(directory: &Path, name: &str, certificate: &str, key: &KeyPair) -> anyhow::Result<()> {
+    [("crt", certificate), ("key", &key.serialize_pem())].iter().try_for_each(|(extension, pem)| {
+        let path = directory.join(format!("{name}.{extension}"));
+        let file = paxos::directory::private().write(true).create_new(true).open(&path);
+        file.and_then(|mut file| file.write_all(pem.as_bytes())).with_context(|| path.display().to_string())
+    })
+}
+
+fn authority(name: &str, key: KeyPair, days: u32) -> anyhow::Result<Authority> {
+    let mut ca = params(name, &[], days)?;
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(CertifiedIssuer::self_signed(ca, key)?)
+}
+
+/// A certificate without `hosts` is a client's.
+fn sign(ca: &Authority, name: &str, hosts: &[String], key: &KeyPair, days: u32) -> anyhow::Result<String> {
+    let mut params = params(name, hosts, days)?;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages =
+        if hosts.is_empty() { vec![ClientAuth] } else { vec![ServerAuth, ClientAuth] };
+    // Strict verifiers, such as Python 3.13's, require both key identifiers. rcgen writes the subject key
+    // identifier only if it also writes the basic constraints.
+    params.use_authority_key_identifier_extension = true;
+    params.is_ca = IsCa::ExplicitNoCa;
+    Ok(params.signed_by(key, ca)?.pem())
+}
+
+/// A certificate in the directory, with its key.
+struct Stored {
+    path: PathBuf,
+    name: String,
+    issuer: String,
+    hosts: Vec<String>,
+    key: KeyPair,
+    /// What follows it in its file, such as another CA or a revocation list.
+    rest: String,
+}
+
+impl Stored {
+    fn read(path: PathBuf) -> anyhow::Result<Self> {
+        let read =
+            |path: &Path| fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
+        let text = read(&path)?;
+        let key = KeyPair::from_pem(&read(&path.with_extension("key"))?)?;
+        let parse = || {
+            let (first, rest) =
+                text.strip_prefix("-----BEGIN CERTIFICATE-----")?.split_once("-----END CERTIFICATE-----")?;
+            let der = BASE64_STANDARD.decode(first.replace(char::is_whitespace, "")).ok()?;
+            let certificate = Certificate::from_der(&der).ok()?;
+            let fields = certificate.tbs_certificate();
+            let [name, issuer] =
+                [fields.subject(), fields.issuer()].map(|it| it.to_string().replacen("CN=", "", 1));
+            let names =
+                fields.get_extension::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
+            let hosts = names.iter().map(host_of).collect::<Option<_>>()?;
+            let has_key =
+                fields.subject_public_key_info().subject_public_key.raw_bytes() == key.public_key_raw();
+            has_key.then(|| Self {
+                path: path.clone(),
+                name,
+                issuer,
+                hosts,
+                key,
+                rest: rest.trim_start().into(),
+            })
+        };
+        parse().with_context(|| {
+            format!("{} is not a certificate from 'certs', or does not match its key", path.display())
+        })
+    }
+
+    /// The file keeps its owner and its permissions, so that the node can still read it.
+    fn replace(&self, certificate: &str) -> anyhow::Result<()> {
+        let old = self.path.metadata()?;
+        let (file, mut writer) = NewFile::create(&self.path)?;
+        writer.write_all([certificate, &self.rest].concat().as_bytes()).and_then(|()| writer.flush())?;
+        writer.get_ref().set_permissions(old.permissions())?;
+        file.finish()?;
+        // Only root may give a file away.
+        let _ = chown(&self.path, Some(old.uid()), Some(old.gid()));
+        Ok(())
+    }
+}
+
+fn host_of(name: &GeneralName) -> Option<String> {
+    match name {
+        GeneralName::DnsName(name) => Some(name.to_string()),
+        GeneralName::IpAddress(bytes) => {
+            let short = <[u8; 4]>::try_from(bytes.as_bytes()).map(IpAddr::from);
+            Some(
+                short.or_else(|_| <[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from)).ok()?.to_string(),
+            )
+        }
+        _ => None,
+    }
+}
+
+/// The directory's CA, with a new validity period.
+fn load_authority(program: Program, directory: &Path, days: u32) -> anyhow::Result<Authority> {
+    let Stored { path, name, key, .. } = Stored::read(directory.join("ca.crt"))?;
+    ensure!(
+        name.starts_with(&format!("{program} test CA ")),
+        "'{program} certs' has not created {}; use your own CA's tools",
+        path.display()
+    );
+    authority(&name, key, days)
+}
+
+/// Reads all files before it replaces any, and returns the number of certificates other than the CA's.
+fn renew(program: Program, directory: &Path, days: u32) -> anyhow::Result<usize> {
+    let ca = load_authority(program, directory, days)?;
+    let old_ca = Stored::read(directory.join("ca.crt"))?;
+    let mut renewed = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name == "client.crt" || (name.starts_with("node-") && name.ends_with(".crt")) {
+            let old = Stored::read(path)?;
+            ensure!(old.issuer == old_ca.name, "{} is from another CA", old.path.display());
+            renewed.push((sign(&ca, &old.name, &old.hosts, &old.key, days)?, old));
+        }
+    }
+    old_ca.replace(&ca.pem())?;
+    renewed.iter().try_for_each(|(certificate, old)| old.replace(certificate))?;
+    Ok(renewed.len())
+}
+
+fn params(name: &str, hosts: &[String], days: u32) -> Result<CertificateParams, rcgen::Error> {
+    let hosts: BTreeSet<String> = hosts.iter().cloned().collect();
     let mut params = CertificateParams::new(Vec::from_iter(hosts))?;
     params.distinguished_name.push(DnType::CommonName, name);
+    // By default it would depend only on the key, which a renewal keeps.
+    params.serial_number = Some(fastrand::u64(1..).into());
     let now = SystemTime::now();
     let day = Duration::from_hours(24);
     // Backdated, to tolerate clock skew.

@@ -49,7 +49,7 @@ enum Action {
     /// Write, check and show configuration files
     #[command(subcommand)]
     Config(config_file::ConfigCommand),
-    /// Create a CA and certificates for testing TLS
+    /// Create or renew a CA and certificates for testing TLS
     #[cfg(feature = "tls")]
     Certs(certs::CertsOptions),
     #[command(flatten)]

@@ -2,9 +2,8 @@
 
 use std::{
     fmt,
-    fs::File,
-    io::{BufReader, Read},
-    path::PathBuf,
+    io::Read,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Result, bail, ensure};
@@ -16,6 +15,7 @@ use crate::{
     net::is_url,
     platform::Startup,
     program::Program,
+    terminal::open_sized_input,
 };
 
 /// The data with which a cluster is bootstrapped.
@@ -77,9 +77,12 @@ impl Location {
                 !self.name.is_dir(),
                 "it is a directory; for an archive, write file:// and its absolute path"
             );
-            let file = File::open(&self.name)?;
-            let bytes = file.metadata()?.len();
-            return Ok(backup(Box::new(BufReader::with_capacity(256 << 10, file)), bytes));
+            ensure!(
+                self.name != Path::new("-") && self.name.metadata()?.is_file(),
+                "a node reads it more than once, so it cannot be a pipe or standard input; save it to a file first"
+            );
+            let (input, bytes) = open_sized_input(&self.name)?;
+            return Ok(backup(Box::new(input), bytes));
         }
         let url = self.name.to_string_lossy();
         let store = Store::open(&url, &self.access)?.retrying();

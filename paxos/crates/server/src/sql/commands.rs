@@ -17,7 +17,7 @@ use crate::{
     backup,
     failure::{Failure, Result},
     program::Program,
-    terminal::{print_line, scratch_directory, unless_interrupted},
+    terminal::{Scratch, is_standard_output, open_input, print_line, scratch_directory, unless_interrupted},
 };
 
 /// Each operation reads the whole database, so `--timeout` can only lengthen this.
@@ -191,15 +191,18 @@ async fn extract<S: SqlService>(
     file: &Path,
     options: Options,
 ) -> Result<()> {
-    if file.exists() {
+    if is_standard_output(file) {
+        return Err(Failure::usage("a database cannot be written to standard output; name a new file"));
+    }
+    if file.symlink_metadata().is_ok() {
         return Err(Failure::error(format!("{} exists; choose another name", file.display())));
     }
     let failed = || format!("cannot extract {}", backup.display());
-    let scratch = tempfile::tempdir_in(scratch_directory(file)).with_context(failed)?;
+    let scratch = Scratch::create(&scratch_directory(file)).with_context(failed)?;
     let (sessions, database) =
         sql::open::<S>(scratch.path().join("restored.db"), options).with_context(failed)?;
     let mut machine = Machine::from(sessions);
-    std::fs::File::open(backup)
+    open_input(backup)
         .and_then(|from| backup::file::restore(program, from, shard, &mut machine))
         .with_context(failed)?;
     database.backup(file).await.with_context(failed)?;

@@ -1,34 +1,57 @@
 //! An output file that appears under its name only once it is complete and durable.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, BufWriter},
-    os::fd::AsFd as _,
+    os::{
+        fd::AsFd as _,
+        unix::fs::{FileTypeExt as _, MetadataExt as _},
+    },
     path::{Path, PathBuf},
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use tempfile::NamedTempFile;
 
+use super::scratch::Registration;
 use crate::{failure::Result, net::is_url};
 
 /// A file that only its owner can read, and that appears under its name on [`finish`](Self::finish). Dropping it
 /// removes the file.
+///
+/// Only a regular file is ever replaced. A symbolic link is followed, and a pipe or a device is written into.
 #[derive(Debug)]
-pub struct NewFile(Option<(NamedTempFile, PathBuf)>);
+pub struct NewFile(Target, PathBuf);
+
+#[derive(Debug)]
+enum Target {
+    Temporary { file: NamedTempFile, _registration: Registration },
+    Existing(File),
+}
 
 /// The directory that contains `file`.
 fn parent(file: &Path) -> &Path {
     file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
+fn standard_output() -> io::Result<File> {
+    Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
+}
+
+/// Also under another name, such as `/dev/stdout`.
 pub(crate) fn is_standard_output(file: &Path) -> bool {
-    file == Path::new("-")
+    let identity = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|it| (it.dev(), it.ino()));
+    let output = identity(standard_output().and_then(|it| it.metadata()));
+    file == Path::new("-") || (output.is_some() && identity(file.metadata()) == output)
+}
+
+fn is_stream(file: &Path) -> bool {
+    is_standard_output(file) || file.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir())
 }
 
 /// Where to keep temporary data while `file` is being written.
 pub(crate) fn scratch_directory(file: &Path) -> PathBuf {
-    if is_standard_output(file) || is_url(file) { std::env::temp_dir() } else { parent(file).to_owned() }
+    if is_stream(file) || is_url(file) { std::env::temp_dir() } else { parent(file).to_owned() }
 }
 
 fn cannot_write(file: &Path) -> String {
@@ -38,30 +61,57 @@ fn cannot_write(file: &Path) -> String {
 impl NewFile {
     /// Starts the file `path`, or standard output for `-`. The writer, which another thread may own, must be flushed before `finish`.
     pub fn create(path: &Path) -> Result<(Self, BufWriter<File>)> {
-        let (temporary, file) = if is_standard_output(path) {
-            (None, io::stdout().as_fd().try_clone_to_owned().context("cannot use standard output")?.into())
-        } else {
-            let name = path.file_name().filter(|_| !path.is_dir()).context("it is a directory; name a file");
-            let create =
-                |name| Ok(tempfile::Builder::new().prefix(name).suffix(".part").tempfile_in(parent(path))?);
-            let temporary = name.and_then(create).context(cannot_write(path))?;
-            let file = temporary.as_file().try_clone().context(cannot_write(path))?;
-            (Some((temporary, path.to_owned())), file)
+        let create = || {
+            let this = Self::open(path)?;
+            let file = match &this.0 {
+                Target::Temporary { file, .. } => file.as_file().try_clone()?,
+                Target::Existing(file) => file.try_clone()?,
+            };
+            anyhow::Ok((this, BufWriter::with_capacity(256 << 10, file)))
         };
-        Ok((Self(temporary), BufWriter::with_capacity(256 << 10, file)))
+        Ok(create().context(cannot_write(path))?)
+    }
+
+    fn open(path: &Path) -> anyhow::Result<Self> {
+        if is_stream(path) {
+            let file = if is_standard_output(path) {
+                standard_output()
+            } else {
+                File::options().write(true).open(path)
+            };
+            return Ok(Self(Target::Existing(file?), path.into()));
+        }
+        let path = if path.is_symlink() {
+            path.canonicalize().context("it is a symbolic link without a target; name the file itself")?
+        } else {
+            path.into()
+        };
+        let Some(name) = path.file_name().filter(|_| !path.is_dir()) else {
+            bail!("it is a directory; name a file")
+        };
+        let file = tempfile::Builder::new().prefix(name).suffix(".part").tempfile_in(parent(&path))?;
+        Ok(Self(Target::Temporary { _registration: Registration::of(file.path()), file }, path))
     }
 
     /// Syncs the file and gives it its final name.
     pub fn finish(self) -> Result<()> {
-        let Some((temporary, path)) = self.0 else { return Ok(()) };
-        let renamed = temporary.as_file().sync_all().and_then(|()| Ok(temporary.persist(&path)?));
-        Ok(renamed.and_then(|_| paxos::directory::sync(parent(&path))).context(cannot_write(&path))?)
+        let Self(target, path) = self;
+        let finish = || match target {
+            Target::Temporary { file, .. } => {
+                file.as_file().sync_all()?;
+                file.persist(&path)?;
+                paxos::directory::sync(parent(&path))
+            }
+            Target::Existing(file) if file.metadata()?.file_type().is_block_device() => file.sync_all(),
+            Target::Existing(_) => Ok(()),
+        };
+        Ok(finish().context(cannot_write(&path))?)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, io::Write as _};
+    use std::io::Write as _;
 
     use super::*;
 

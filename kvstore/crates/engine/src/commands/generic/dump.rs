@@ -8,7 +8,7 @@ use kvstore_rdb::{
     extras::Extras,
     packed::crc64,
     part::Part,
-    write::{string_value, whole_value},
+    write::{compact_string_value, compact_value, string_value, whole_value},
 };
 
 use crate::commands::prelude::*;
@@ -45,8 +45,10 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
         format!("the value has more than the {max} bytes that one reply may have")
     })?;
     ctx.charge(cost::STRING_BYTES, record.value_bytes());
+    let is_compact = ctx.behavior().compacts_dumps;
     let (mut payload, version) = if record.kind() == Kind::String {
-        string_value(&record.string(ctx.pins()).read_all())
+        let string = record.string(ctx.pins()).read_all();
+        if is_compact { compact_string_value(&string) } else { string_value(&string) }
     } else {
         let parts = parts(record).map(|part| {
             let bytes = part.bytes(&[]);
@@ -57,7 +59,11 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
         let parts = parts.collect::<Result<_, _>>()?;
         let extras = if ctx.behavior().copies_whole_streams { extras(record) } else { Extras::default() };
         ctx.charge(cost::STREAM_PENDING_READ, extras.messages().count());
-        whole_value(parts, &extras, ctx.behavior().dump_dialect)
+        if is_compact {
+            compact_value(parts, &extras)
+        } else {
+            whole_value(parts, &extras, ctx.behavior().dump_dialect)
+        }
     };
     payload.put_u16_le(version);
     let checksum = crc64(0, &payload);

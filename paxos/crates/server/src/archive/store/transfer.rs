@@ -148,7 +148,7 @@ struct Download {
 
 impl Download {
     /// After a failure, requests the rest of the same object.
-    fn next_chunk(&mut self) -> Result<Option<Bytes>> {
+    fn next_chunk(&mut self) -> Result<Bytes> {
         let stream = self.stream.take();
         let range = Some(GetRange::Offset(self.received));
         let rest = stream.ok_or_else(|| GetOptions {
@@ -161,7 +161,12 @@ impl Download {
                 Ok(stream) => stream,
                 Err(options) => from.client.get_opts(&from.path, options).await?.into_stream(),
             };
-            Ok((stream.try_next().await?, stream))
+            // The object is not at fault, and must not pass for truncated.
+            let cut = || object_store::Error::Generic {
+                store: "HTTP",
+                source: "the download has ended early".into(),
+            };
+            Ok((stream.try_next().await?.ok_or_else(cut)?, stream))
         })?;
         self.stream = Some(stream);
         Ok(chunk)
@@ -171,7 +176,7 @@ impl Download {
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() && self.received < self.object.size {
-            let Some(chunk) = self.from.clone().read(|| self.next_chunk())? else { break };
+            let chunk = self.from.clone().read(|| self.next_chunk())?;
             self.received += chunk.len() as u64;
             self.chunk = chunk;
         }
