@@ -54,7 +54,7 @@ impl Opened {
         let changes =
             layers.0.iter().flat_map(|layer| layer.iter()).map(|(key, value)| (&**key, value.as_deref()));
         // It keeps the last of equal keys.
-        let latest = BTreeMap::from_iter(changes);
+        let latest: BTreeMap<_, _> = changes.collect();
         if !latest.is_empty() {
             guarded(|| self.engine.commit(&Vec::from_iter(latest)))?;
         }

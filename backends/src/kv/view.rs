@@ -258,7 +258,7 @@ impl<'a, K: Key, V> Range<'a, K, V> {
     fn step<T>(
         &mut self,
         is_reverse: bool,
-        decode: fn(Table<K, V>, &[u8], &[u8]) -> Result<T, Fault>,
+        decode: impl Fn(Table<K, V>, &[u8], &[u8]) -> Result<T, Fault>,
     ) -> Option<Result<(K, T), Fault>> {
         let cursor = self.cursor.as_mut()?;
         let entry = self.view.recorded(|| {

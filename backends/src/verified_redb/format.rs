@@ -46,6 +46,9 @@ pub(super) struct Link {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header(pub(super) [u8; HEADER_BYTES]);
 
+/// A link, with the greatest key that its page may hold.
+type Child<'a> = (Link, Option<&'a [u8]>);
+
 impl Header {
     fn slot(&self, is_second: bool) -> &[u8] {
         if is_second { &self.0[192..] } else { &self.0[64..192] }
@@ -69,7 +72,7 @@ impl Header {
     }
 
     /// The pages that an intact page links. Each child of a branch but the last has the greatest key that it may hold.
-    pub(super) fn children<'a>(&self, page: &'a [u8], tree: Tree) -> Option<Vec<(Link, Option<&'a [u8]>)>> {
+    pub(super) fn children<'a>(&self, page: &'a [u8], tree: Tree) -> Option<Vec<Child<'a>>> {
         let node = Node::new(page, tree)?;
         if node.is_branch {
             let pages = 8 + 16 * (node.count + 1);

@@ -87,8 +87,7 @@ fn the_engine_and_rusty_leveldb_continue_each_others_files() {
         let mut tool = open_tool();
         // Its `get` can take the deletion of the next key for that of the given one, and was never used.
         let mut entries = tool.new_iter().unwrap();
-        let found =
-            std::iter::from_fn(|| entries.next()).map(|(key, value)| (key.to_vec(), Some(value.to_vec())));
+        let found = std::iter::from_fn(|| entries.next()).map(|(key, value)| (key, Some(value)));
         assert!(found.eq(model.clone().into_iter().filter(|(_, value)| value.is_some())));
         drop((entries, tool));
         let mut tool = open_tool();

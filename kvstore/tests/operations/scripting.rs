@@ -11,8 +11,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_testkit::{Cluster, HOST, eventually, kvstore, program, run};
-use paxos_testkit::{signal, wait_for_end};
+use kvstore_testkit::{Cluster, HOST, eventually, kvstore, program, run, signal, wait_for_end};
 
 /// `FILE` is the file under test.
 const WRITERS: [&str; 3] =

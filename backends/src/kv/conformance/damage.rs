@@ -32,6 +32,7 @@ const PAGE_BYTES: usize = 4096;
 
 /// The value that commit `number` gives `key`, or `None` if it leaves it alone. All have one length, so that an old page fits
 /// into the place of a new one.
+#[expect(clippy::option_option, reason = "the inner `None` is a deletion")]
 fn change(number: u64, key: u64) -> Option<Option<String>> {
     (number == 1 || (key + number).is_multiple_of(3))
         .then(|| (key % 7 != number).then(|| format!("{key:4}{number}").repeat(60)))

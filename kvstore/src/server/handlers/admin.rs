@@ -340,7 +340,7 @@ async fn backup(cx: &mut Context<'_>) -> HandlerResult {
     cx.session.handle.is_backup_due.store(false, Relaxed);
     if is(cx.args.get(1), "WAIT") && cx.args.len() == 2 {
         cx.session.handle.is_backup_due.store(cx.local.backup.is_some(), Relaxed);
-        write::ok(cx.reply);
+        write::simple(cx.reply, "OK");
         return Ok(());
     }
     if is(cx.args.get(1), "NEXT") && cx.args.len() == 2 {

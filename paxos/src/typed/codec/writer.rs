@@ -242,7 +242,7 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         let (least, most) = elements.size_hint();
         let mut items = self.serialize_seq(most.filter(|most| *most == least))?;
         if S::SORTS_SETS && is_hash_set::<I>() {
-            let mut sorted = Vec::from_iter(elements);
+            let mut sorted: Vec<_> = elements.collect();
             sorted.sort_by_cached_key(|element| super::encode(element).ok());
             sorted.iter().try_for_each(|element| items.put(element))?;
         } else if byte::is_byte::<I::Item>() {

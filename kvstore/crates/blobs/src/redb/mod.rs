@@ -237,9 +237,9 @@ mod tests {
         for (&at, is_flip) in pages.iter().flat_map(|at| [(at, true), (at, false)]) {
             let mut bytes = intact.clone();
             if is_flip {
-                bytes[at + 2] ^= 1
+                bytes[at + 2] ^= 1;
             } else {
-                bytes.copy_within(at - 4096..at, at)
+                bytes.copy_within(at - 4096..at, at);
             }
             fs::write(&path, bytes).unwrap();
             let verified = RedbBlobs::open(directory.path()).and_then(|store| {

@@ -65,7 +65,7 @@ pub(in crate::cli::import) async fn run(url: Url, options: &Options<'_>) -> Resu
     let source = Arc::new(source.with_context(cannot_start)?);
     let verifies = options.verifies && can_verify(options.client).await.with_context(cannot_start)?;
     applier.begin().await.with_context(cannot_start)?;
-    let followed = follow(&source, &Options { verifies, ..*options }, &mut applier).await;
+    let followed = Box::pin(follow(&source, &Options { verifies, ..*options }, &mut applier)).await;
     if followed.is_err() {
         // If this fails too, expiry resumes when the import's lease runs out.
         let _ = tokio::time::timeout(CLEANUP_TIMEOUT, applier.end()).await;

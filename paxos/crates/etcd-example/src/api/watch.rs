@@ -133,7 +133,7 @@ impl Session {
             let page = self.node.page(from).await?;
             revision = revision.max(page.through);
             let behind = self.watches.iter().filter(|(_, watch)| watch.start_revision <= page.through);
-            for id in Vec::from_iter(behind.map(|(id, _)| *id)) {
+            for id in behind.map(|(id, _)| *id).collect::<Vec<_>>() {
                 let Some(watch) = self.watches.get_mut(&id) else { continue };
                 if watch.start_revision < page.from {
                     self.cancel(id, page.through, page.from).await?;

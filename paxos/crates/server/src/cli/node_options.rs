@@ -146,7 +146,7 @@ struct StorageOptions {
     /// from other nodes; 0: no scrub
     #[arg(long, env = "PROGRAM_SCRUB_BYTES_PER_SECOND", default_value_t = 1 << 20)]
     scrub_bytes_per_second: u64,
-    /// How often the scrub reads all logs
+    /// How often the scrub reads all logs and key-value states
     #[arg(long, env = "PROGRAM_SCRUB_INTERVAL", value_parser = duration, default_value = "1h")]
     scrub_interval: Duration,
 }

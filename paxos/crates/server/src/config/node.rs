@@ -69,7 +69,7 @@ pub struct NodeConfig {
     pub snapshot_keep: u16,
     /// The read rate of the background scrub. Zero disables it.
     pub scrub_bytes_per_second: u64,
-    /// How often the scrub reads all logs.
+    /// How often the scrub reads all logs and key-value states.
     pub scrub_interval: Duration,
 }
 

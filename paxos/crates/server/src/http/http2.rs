@@ -174,7 +174,7 @@ impl Stream {
             Arc::clone(&self.connection).interruption().await;
         }
         if self.is_busy.load(Relaxed) {
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
     }
 }

@@ -62,7 +62,7 @@ mod old {
             match command {
                 Command::Push { item } => items.push(item),
                 Command::Extend(list, skipped) => {
-                    items.extend(list.items.iter().filter(|it| !skipped.contains(it)))
+                    items.extend(list.items.iter().filter(|it| !skipped.contains(it)));
                 }
                 Command::Scale => items.iter_mut().for_each(|item| *item *= 2),
                 Command::Reverse => items.reverse(),
@@ -150,7 +150,7 @@ mod new {
                     self.due = ttl_ms.map(|ms| service::now() + Duration::from_millis(ms)).or(self.due);
                 }
                 Command::Extend(list, skipped) => {
-                    items.extend(list.0.iter().filter(|it| !skipped.contains(it)))
+                    items.extend(list.0.iter().filter(|it| !skipped.contains(it)));
                 }
                 // Change what a command does.
                 Command::Scale => items.iter_mut().for_each(|item| *item *= if is_active { 3 } else { 2 }),
@@ -307,7 +307,7 @@ async fn roll_out<Old, New>(
     }
     let mut client = Client::default();
     let mut total = 0;
-    let skipped = Vec::from_iter(3..40);
+    let skipped: Vec<_> = (3..40).collect();
     for (id, is_new) in [(1, true), (2, true), (2, false), (1, false), (1, true), (2, true)] {
         let index = id as usize - 1;
         nodes[index] = if is_new {

@@ -226,9 +226,9 @@ fn the_replicas_of_a_key_value_state_stay_equal_through_an_upgrade_and_a_rollbac
     for (step, (node, program)) in steps.into_iter().chain(again).enumerate() {
         replies.push(write(&cluster, node, step));
         if step % 2 == 0 {
-            cluster.stop(node)
+            cluster.stop(node);
         } else {
-            cluster.kill(node)
+            cluster.kill(node);
         }
         cluster.program = program;
         cluster.start(node, &flags(node));

@@ -100,7 +100,7 @@ async fn a_listener_has_the_nodes_certificates_and_its_own_alpn_and_the_members_
         });
         let listed = members.list();
         assert_eq!(
-            Vec::from_iter(listed.iter().map(|it| it.address("--tls-greet").unwrap())),
+            listed.iter().map(|it| it.address("--tls-greet").unwrap()).collect::<Vec<_>>(),
             [&addresses[3], &addresses[7]]
         );
         for (port, offered, expected) in [
