@@ -436,3 +436,25 @@ fn concurrent_backups_are_limited() {
     clients.pop();
     eventually("disconnecting the client ends its backup", || begin(&mut next));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_node_abandons_a_backup_whose_client_is_silent_unless_that_waits() {
+    let cluster = Cluster::start(1, &[]);
+    let ask = |client: &mut redis::Connection, how: &str| redis::cmd("KV.BACKUP").arg(how).exec(client);
+    let [mut waiting, mut silent] = [(); 2].map(|()| cluster.connect(1));
+    ask(&mut waiting, "BEGIN").expect("a backup");
+    ask(&mut silent, "BEGIN").expect("a backup");
+    for _ in 0..10 {
+        std::thread::sleep(std::time::Duration::from_secs(6));
+        ask(&mut waiting, "WAIT").expect("the connection is open");
+    }
+    eventually("the node gives up", || cluster.log(1).find("abandoning a backup").ok_or(()));
+    eventually("the connection is closed", || {
+        redis::cmd("PING")
+            .exec(&mut silent)
+            .err()
+            .ok_or_else(|| std::thread::sleep(std::time::Duration::from_secs(1)))
+    });
+    ask(&mut waiting, "NEXT").expect("the backup continues");
+}

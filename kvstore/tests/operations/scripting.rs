@@ -185,7 +185,7 @@ fn a_client_that_reads_a_large_reply_slowly_gets_all_of_it_even_after_quit() {
     let cluster = Cluster::start(1, &[]);
     let mut client = cluster.connect(1);
     (0..4).for_each(|_| {
-        redis::cmd("RPUSH").arg("list").arg(vec![b'x'; 8 << 20].as_slice()).exec(&mut client).unwrap()
+        redis::cmd("RPUSH").arg("list").arg(vec![b'x'; 8 << 20].as_slice()).exec(&mut client).unwrap();
     });
     redis::cmd("CONFIG").arg(&["SET", "timeout", "2"]).exec(&mut client).unwrap();
     let mut reader = TcpStream::connect(format!("{HOST}:{}", cluster.resp[0])).unwrap();

@@ -84,3 +84,31 @@ fn dump_payloads_round_trip_with_redis() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs tools"]
+fn a_large_payload_is_about_as_small_as_that_of_redis() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut clients = [Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0])];
+    for write in [
+        "'XADD', 'key', (1.7e12 + 7 * i) .. '-0', 'sensor', i % 50, 'temperature', i % 400 / 10, 'unit', 'celsius'",
+        "'RPUSH', 'key', 'job:' .. i",
+        "'RPUSH', 'key', i * 37",
+        "'SADD', 'key', i * 1009",
+        "'HSET', 'key', 'field:' .. i, string.rep('ab', 40)",
+        "'ZADD', 'key', i, i * 11",
+        "'APPEND', 'key', 'line ' .. i % 90 .. ' of a log;'",
+    ] {
+        let script = format!("redis.call('DEL', 'key') for i = 1, 5000 do redis.call({write}) end");
+        let [theirs, ours] = clients.each_mut().map(|client| {
+            let reply = client.ask(call("EVAL", &[script.as_bytes(), b"1", b"key"]));
+            assert!(!reply.is_error(), "{reply}");
+            client.ask(command("DUMP key")).text.len()
+        });
+        assert!(ours < theirs * 3 / 2, "{write}: {ours} bytes instead of {theirs}");
+        let [redis, node] = &mut clients;
+        copy_key(node, redis, b"key");
+        copy_key(redis, node, b"key");
+    }
+}

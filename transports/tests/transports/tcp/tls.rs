@@ -360,3 +360,61 @@ async fn a_tls_stream_is_full_duplex_and_shuts_down_cleanly() {
     assert!(heard == sent);
     echo.await.unwrap();
 }
+
+#[tokio::test]
+async fn other_tasks_run_between_the_handshakes_of_a_port() {
+    const CLIENTS: usize = 40;
+    let own = credentials(&authority(), &["127.0.0.1"]);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut handshakes = tokio::task::JoinSet::new();
+    let mut sockets = Vec::new();
+    for _ in 0..CLIENTS {
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        sockets.push((client, listener.accept().await.unwrap().0));
+    }
+    for (client, server) in sockets {
+        let own = own.clone();
+        handshakes.spawn(async move {
+            tokio::try_join!(own.connect(client, "127.0.0.1"), own.accept(server, Callers::All))
+        });
+    }
+    while !handshakes.is_empty() {
+        tokio::task::yield_now().await;
+        let finished = std::iter::from_fn(|| handshakes.try_join_next()).map(|it| it.unwrap().unwrap());
+        assert!(finished.count() <= 2);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs tools"]
+async fn a_session_with_a_client_certificate_is_never_resumed() {
+    if !paxos_testkit::has_tool("openssl") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    write(directory.path(), &authority(), &["127.0.0.1"], |_| {});
+    let own = Credentials::load(files(directory.path())).unwrap();
+    for (callers, is_resumable) in [(Callers::All, true), (Callers::Certified, false)] {
+        for version in ["-tls1_2", "-tls1_3"] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let session = directory.path().join("session");
+            let mut client = std::process::Command::new("openssl");
+            client.args([
+                "s_client",
+                "-ign_eof",
+                "-cert",
+                "certificate",
+                "-key",
+                "key",
+                "-sess_out",
+                "session",
+                version,
+            ]);
+            client.args(["-connect", &listener.local_addr().unwrap().to_string()]).current_dir(&directory);
+            let client = tokio::task::spawn_blocking(move || client.output().unwrap());
+            own.accept(listener.accept().await.unwrap().0, callers).await.unwrap().shutdown().await.unwrap();
+            client.await.unwrap();
+            assert_eq!(fs::remove_file(session).is_ok(), is_resumable, "{callers:?} {version}");
+        }
+    }
+}

@@ -1,4 +1,4 @@
-//! The replicated state: [keys with their history](read), and [leases].
+//! The replicated state: keys with their history, and leases.
 
 mod leases;
 mod read;
