@@ -215,7 +215,16 @@ async fn a_sqlite_replica_whose_file_was_altered_repairs_itself() {
     let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
     cluster.expect(100).await;
     // Until they have been compared, two copies of the imported file are no independent majority.
-    assert_eq!(cluster.nodes[&1].1.differences().await.unwrap().sets.len(), 1);
+    for (_, group) in cluster.nodes.values() {
+        let mut comparisons = group.digest_comparison();
+        let agreed = comparisons.wait_for(|latest| latest.as_ref().is_some_and(|it| it.equal.len() == 2));
+        group.compare_digests();
+        tokio::time::timeout(TIMEOUT, agreed).await.unwrap().unwrap();
+    }
+    // Only a scan finds the alteration, so they must have agreed on one. Any but the first comparison can include it.
+    for node in [1, 2] {
+        assert_eq!(cluster.nodes[&node].1.differences().await.unwrap().sets, [[1, 2, 3].map(NodeId)]);
+    }
     // Until its first checkpoint, a node restarts from the snapshot that it has fetched, which would undo the change.
     cluster.nodes[&3].1.save_snapshot().await.unwrap();
     cluster.stop(3).await;
