@@ -49,6 +49,10 @@ enum Format {
 
 pub(super) async fn run(options: &ExportOptions) -> Result {
     let ExportOptions { file, format, backup, client } = options;
+    let target = |path: &Path| path.canonicalize().ok().filter(|it| it.is_file());
+    if backup.as_deref().and_then(target).is_some_and(|backup| Some(backup) == target(file)) {
+        return Err(Failure::usage(format!("{} is the backup itself; choose another name", file.display())));
+    }
     let (output, to) = NewFile::create(file)?;
     let (written, received) = if let Some(backup) = backup {
         let from = open_input(backup).map_err(|error| unreadable(backup, &error.into()))?;

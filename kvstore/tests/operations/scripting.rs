@@ -120,13 +120,14 @@ fn an_input_may_be_a_pipe_and_a_compressed_or_cut_one_is_named() {
             shell.command(line, "-").stdin(fs::File::open(shell.path("saved")).unwrap()).output().unwrap(),
         );
         thread::scope(|scope| {
-            scope.spawn(|| fs::write(&pipe, &saved));
+            scope.spawn(|| fs::write(&pipe, &saved).unwrap());
             succeeds(read("pipe"));
         });
         fails(read("gzip"), "compressed; decompress it with 'gzip -dc");
         fails(read("zstd"), "compressed; decompress it with 'zstd -dc");
         fails(read("cut"), "truncated");
     }
+    fails(shell.command("export FILE --backup saved", "./saved").output().unwrap(), "is the backup itself");
     let mut restored = Cluster::new(1, &[]).arguments(1);
     restored.push("--restore".into());
     for (file, expected) in [("-", "cannot be a pipe"), ("pipe", "cannot be a pipe"), ("gzip", "compressed")]

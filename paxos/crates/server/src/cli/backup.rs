@@ -1,7 +1,7 @@
 //! `backup`: saves, verifies and inspects backups, in files and at URLs.
 
 use std::{
-    io::{Read, Write},
+    io::{self, Read, Write},
     path::{Path, PathBuf},
 };
 
@@ -112,8 +112,13 @@ async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupF
             (options.output, format!("{} is valid: {line}", options.file.display()), json)
         }
         BackupCommand::Show(options) => {
+            let mut input = options.open()?;
             let Summary { details, json, .. } =
-                format.describe(&mut options.open()?).map_err(|it| options.unusable(it))?;
+                format.describe(&mut input).map_err(|it| options.unusable(it))?;
+            // The writer of a pipe would fail otherwise.
+            if !is_url(&options.file) && !options.file.is_file() {
+                io::copy(&mut input, &mut io::sink()).map_err(|it| options.unusable(it))?;
+            }
             (options.output, details, json)
         }
     };

@@ -20,6 +20,7 @@ use rcgen::{
 };
 use x509_cert::{
     Certificate,
+    crl::CertificateList,
     der::Decode as _,
     ext::pkix::{SubjectAltName, name::GeneralName},
 };
@@ -171,6 +172,7 @@ struct Stored {
     path: PathBuf,
     name: String,
     issuer: String,
+    serial: Vec<u8>,
     hosts: Vec<String>,
     key: KeyPair,
     /// What follows it in its file, such as another CA or a revocation list.
@@ -194,12 +196,14 @@ impl Stored {
             let names =
                 fields.get_extension::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
             let hosts = names.iter().map(host_of).collect::<Option<_>>()?;
+            let serial = fields.serial_number().as_bytes().to_vec();
             let has_key =
                 fields.subject_public_key_info().subject_public_key.raw_bytes() == key.public_key_raw();
             has_key.then(|| Self {
                 path: path.clone(),
                 name,
                 issuer,
+                serial,
                 hosts,
                 key,
                 rest: rest.trim_start().into(),
@@ -221,6 +225,17 @@ impl Stored {
         let _ = chown(&self.path, Some(old.uid()), Some(old.gid()));
         Ok(())
     }
+}
+
+fn revoked_serials(pem: &str) -> Option<Vec<Vec<u8>>> {
+    let mut serials = Vec::new();
+    for block in pem.split("-----BEGIN X509 CRL-----").skip(1) {
+        let der = BASE64_STANDARD.decode(block.split_once('-')?.0.replace(char::is_whitespace, "")).ok()?;
+        let list: CertificateList = CertificateList::from_der(&der).ok()?;
+        let revoked = list.tbs_cert_list.revoked_certificates.into_iter().flatten();
+        serials.extend(revoked.map(|it| it.serial_number.as_bytes().to_vec()));
+    }
+    Some(serials)
 }
 
 fn host_of(name: &GeneralName) -> Option<String> {
@@ -251,6 +266,7 @@ fn load_authority(program: Program, directory: &Path, days: u32) -> anyhow::Resu
 fn renew(program: Program, directory: &Path, days: u32) -> anyhow::Result<usize> {
     let ca = load_authority(program, directory, days)?;
     let old_ca = Stored::read(directory.join("ca.crt"))?;
+    let revoked = revoked_serials(&old_ca.rest).context("a revocation list in ca.crt is unusable")?;
     let mut renewed = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
@@ -258,6 +274,11 @@ fn renew(program: Program, directory: &Path, days: u32) -> anyhow::Result<usize>
         if name == "client.crt" || (name.starts_with("node-") && name.ends_with(".crt")) {
             let old = Stored::read(path)?;
             ensure!(old.issuer == old_ca.name, "{} is from another CA", old.path.display());
+            ensure!(
+                !revoked.contains(&old.serial),
+                "{} is revoked; delete it and its key first",
+                old.path.display()
+            );
             renewed.push((sign(&ca, &old.name, &old.hosts, &old.key, days)?, old));
         }
     }
