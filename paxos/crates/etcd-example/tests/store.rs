@@ -48,7 +48,7 @@ async fn a_lease_outlives_its_leader() {
 #[test]
 fn the_replicas_agree_in_the_simulator() {
     let workload = DiskWorkload::new(
-        |directory| kv::open::<Store>(directory, &kv::MEMORY),
+        |directory| kv::open::<Store>(directory, &kv::REDB),
         |random, _| match (random.below(8), random.below(4).cast_signed()) {
             (0, id) => Command::Grant { id, ttl: 5 },
             (1, id) => Command::Renew(id),
