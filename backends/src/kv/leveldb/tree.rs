@@ -254,12 +254,16 @@ impl Tree {
     }
 
     pub(super) fn verify_manifest(&self) -> io::Result<()> {
-        let expected = lock(&self.manifest);
-        if manifest_name(&self.directory)? != self.manifest_name {
-            return Err(self.directory.damaged(CURRENT));
-        }
-        if read(&self.directory, &self.manifest_name)? != *expected {
-            return Err(self.directory.damaged(&self.manifest_name));
+        let manifest = lock(&self.manifest);
+        let current = format!("{}\n", self.manifest_name);
+        for (name, expected) in [(CURRENT, current.as_bytes()), (&self.manifest_name, &manifest)] {
+            match fs::read(self.directory.path.join(name)) {
+                Ok(stored) if stored == expected => {}
+                // `check_files` reports that. Reads still work, so that a backup can save the state.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) if !is_loss(&error) => return Err(error),
+                _ => return Err(self.directory.damaged(name)),
+            }
         }
         self.directory.check()
     }
