@@ -1,9 +1,14 @@
 //! What the probes report while a node starts, joins or gets a new disk.
 
-use std::{fs, process::Command};
+use std::{fs, io::Write as _, net::SocketAddr, process::Command};
 
 use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 use redis::cmd;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    runtime::{Handle, Runtime},
+    sync::watch,
+};
 
 fn status(cluster: &Cluster, node: usize, path: &str) -> u16 {
     eventually("HTTP is served", || http::get(cluster.http[node - 1], path)).status
@@ -24,29 +29,68 @@ fn an_idle_cluster_becomes_ready_without_one_of_its_initial_members() {
     (1..=2).for_each(|node| wait_until_ready(&cluster, node));
 }
 
+/// Forwards connections to `target`. Each lasts as long as the runtime that `owner` named when it was accepted.
+async fn proxy(target: String, owner: watch::Receiver<Handle>) -> SocketAddr {
+    let listener = TcpListener::bind(format!("{HOST}:0")).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut from, _)) = listener.accept().await {
+            let Ok(mut to) = TcpStream::connect(&target).await else { continue };
+            owner.borrow().spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    address
+}
+
+#[test]
+fn a_node_that_hears_its_leader_but_reaches_nobody_takes_no_traffic() {
+    let mut cluster = Cluster::new(3, &[]);
+    let [lasting, of_node_3] = [(); 2].map(|()| Runtime::new().unwrap());
+    let (owner, owners) = watch::channel(lasting.handle().clone());
+    let [first, second] = [1, 2].map(|node| lasting.block_on(proxy(cluster.peer(node), owners.clone())));
+    let members = format!("1={first},2={second},3={}", cluster.peer(3));
+    let start = |cluster: &mut Cluster, node| {
+        // With a directory, the node gets no other `--cluster`.
+        fs::create_dir(cluster.data_dir(node)).unwrap();
+        cluster.flags = vec!["--cluster".into(), members.clone(), "--peer".into(), cluster.peer(node)];
+        cluster.start_node(node);
+    };
+    (1..=2).for_each(|node| start(&mut cluster, node));
+    (1..=2).for_each(|node| wait_until_ready(&cluster, node));
+    owner.send_replace(of_node_3.handle().clone());
+    start(&mut cluster, 3);
+    wait_until_ready(&cluster, 3);
+    drop(of_node_3);
+    eventually("the cause is named", || {
+        let reply = http::get(cluster.http[2], "/readyz?verbose").map_err(|error| error.to_string())?;
+        if reply.body.contains("but cannot connect to it") { Ok(()) } else { Err(reply.body) }
+    });
+    assert_eq!(["/readyz", "/trafficz"].map(|path| status(&cluster, 3, path)), [503; 2]);
+}
+
 #[test]
 fn a_node_that_is_loading_is_alive_and_reports_its_progress() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.kill(1);
-    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
-    // The node opens the backup twice: for its header, and to load it. A pipe blocks the second time.
-    let pipe = cluster.directory.path().join("backup");
-    let mut header = Vec::new();
-    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-    kvstore::backup::Writer::new(&mut header, &kvstore::backup::Header::default()).unwrap().end().unwrap();
-    cluster.flags = vec!["--restore".into(), pipe.display().to_string()];
+    // A pipe in place of a file of the log holds the start up.
+    let file = cluster.data_dir(1).join("identity");
+    let kept = cluster.directory.path().join("identity");
+    fs::rename(&file, &kept).unwrap();
+    assert!(Command::new("mkfifo").arg(&file).status().unwrap().success());
     cluster.start_node(1);
-    fs::write(&pipe, &header).unwrap();
     eventually("the progress", || {
-        let reply = http::get(cluster.http[0], "/readyz").unwrap();
-        if reply.status == 503 && reply.body.contains("restoring the backup") { Ok(()) } else { Err(reply) }
+        let reply = http::get(cluster.http[0], "/readyz").map_err(|error| error.to_string())?;
+        if reply.status == 503 && reply.body.contains("opening the log") { Ok(()) } else { Err(reply.body) }
     });
     assert_eq!(["/livez", "/status"].map(|path| status(&cluster, 1, path)), [200, 503]);
     let mut client = cluster.connect(1);
     let info: String = cmd("INFO").query(&mut client).unwrap();
-    assert!(info.contains("loading:1\r\nloading_stage:restoring the backup\r\n"), "{info}");
+    assert!(info.contains("loading:1\r\nloading_stage:opening the log\r\n"), "{info}");
     assert_eq!(cmd("GET").arg("key").exec(&mut client).unwrap_err().code(), Some("LOADING"));
-    fs::write(&pipe, &header).unwrap();
+    let mut pipe = fs::File::options().write(true).open(&file).unwrap();
+    fs::rename(kept, &file).unwrap();
+    pipe.write_all(&fs::read(file).unwrap()).unwrap();
+    drop(pipe);
     wait_until_ready(&cluster, 1);
 }
 

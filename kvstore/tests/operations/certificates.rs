@@ -139,3 +139,35 @@ fn unusable_files_are_rejected_with_a_command_that_converts_or_replaces_them() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn a_revocation_of_a_running_node_is_reported_on_both_sides() {
+    let Some(files) = Files::new() else { return };
+    let mut cluster = Cluster::new(2, &[]);
+    for (node, name) in [(1, "kept"), (2, "revoked")] {
+        files.issue("", &format!("subjectAltName=IP:{HOST}"));
+        files.shell(&format!("mv old.crt {name}.crt && mv old.key {name}.key"));
+        cluster.flags = [files.flags(name), vec!["--tls-peers=require".into()]].concat();
+        cluster.start_node(node);
+    }
+    (1..=2).for_each(|node| cluster.wait_until_it_reads(node));
+    files.shell(
+        "printf '[ca]\\ndefault_ca=own\\n[own]\\ndatabase=index\\ncrlnumber=number\\ndefault_md=sha256\\n' >config
+         touch index && echo 01 >number
+         ca='openssl ca -config config -cert ca.crt -keyfile ca.key'
+         $ca -revoke revoked.crt && $ca -gencrl -crldays 9 -out list && cat list >>ca.crt",
+    );
+    for (node, expected) in [
+        (
+            1,
+            "still trusted: the new files fail with node 2 (TLS handshake failed: the other side's certificate is on a revocation",
+        ),
+        (2, "revoked.crt is on a revocation list in the CA file; issue a new certificate"),
+    ] {
+        eventually("the alarm", || {
+            signal(cluster.pid(node), "-HUP");
+            let alarms = cluster.status(node).map_err(|error| error.to_string())?["alarms"].to_string();
+            if alarms.contains(expected) { Ok(()) } else { Err(alarms) }
+        });
+    }
+}

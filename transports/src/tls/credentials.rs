@@ -104,7 +104,8 @@ impl Credentials {
     }
 
     /// Like [`reload`](Self::reload), but returns what could be [adopted](Self::adopt): the new files, then the new
-    /// certificate with the old and the new CAs, then the old certificate with those. Empty if nothing has changed.
+    /// certificate with the old and the new CAs, then the old certificate with those, if it is
+    /// another. Empty if nothing has changed.
     #[doc(hidden)]
     pub fn candidates(&self) -> Result<Vec<Self>, TlsError> {
         let Some(new) = self.read_changed()? else { return Ok(Vec::new()) };
@@ -117,7 +118,7 @@ impl Credentials {
             } else {
                 [old_cas, &b"\n"[..], new_cas].concat()
             };
-            for pair in [new_pair, old_pair] {
+            for pair in [Some(new_pair), (old_pair != new_pair).then_some(old_pair)].into_iter().flatten() {
                 let contents = pair.iter().chain([&both]).cloned().collect();
                 candidates.push(self.detached(Loaded::new(&self.files, contents)?));
             }

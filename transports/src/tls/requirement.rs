@@ -74,6 +74,9 @@ impl Requirement {
                     "is not signed by a trusted CA; append its intermediate certificates, or add its CA to the CA file of \
                      every node",
                 ),
+                Err(Error::InvalidCertificate(CertificateError::Revoked)) => fail(
+                    "is on a revocation list in the CA file; issue a new certificate, or remove this node",
+                ),
                 Err(error) => {
                     fail(&format!("fails verification; another node would report: {}", describe(&error)))
                 }

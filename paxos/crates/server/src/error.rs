@@ -97,9 +97,9 @@ pub enum ConfigError {
 pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("cannot listen on {0} {1}: {2}; stop what uses it or choose another address")]
+    #[error("cannot listen on {0} {1}: {2}; {advice} choose another address", advice = listen_advice(.2))]
     Listen(&'static str, String, io::Error),
-    #[error("{0}; stop what uses this node's peer address, or change it in --cluster or --peer")]
+    #[error("{0}; {advice} change this node's address in --cluster or --peer", advice = transport_advice(.0))]
     Transport(TransportError),
     #[error("cannot {0} the data directory {1}: {2}; choose a --data-dir that this user may write to")]
     DirectoryIo(&'static str, PathBuf, io::Error),
@@ -244,6 +244,22 @@ pub enum PeerError {
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().map(|(seed, error)| format!("{seed}: {error}")).collect::<Vec<_>>().join("; "))]
 pub struct SeedErrors(pub Vec<(String, PeerError)>);
+
+/// The first of two remedies. The second is another address.
+fn listen_advice(cause: &io::Error) -> &'static str {
+    match cause.kind() {
+        io::ErrorKind::AddrInUse => "stop what uses it, or",
+        io::ErrorKind::PermissionDenied => "allow this user to bind the port, or",
+        _ => "check that its host resolves to an address of this machine, or",
+    }
+}
+
+fn transport_advice(error: &TransportError) -> &'static str {
+    match error {
+        TransportError::Listen { cause, .. } => listen_advice(cause),
+        _ => "correct that, or",
+    }
+}
 
 fn list(ids: &[u64]) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")

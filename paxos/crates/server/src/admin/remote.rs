@@ -263,9 +263,7 @@ impl Admin {
         {
             body = self.begin_backup("rescue", endpoints, shard).await;
         }
-        stream::receive(body.map_err(|it| self.no_backup(&it))?, to).await.map_err(|why| {
-            Failure::error(format!("the backup was interrupted: {why}; see the node's log, and try again"))
-        })
+        stream::receive(body.map_err(|it| self.no_backup(&it))?, to).await.map_err(Failure::error)
     }
 
     async fn begin_backup(&self, route: &str, endpoints: &[String], shard: Option<GroupId>) -> Result<Body> {

@@ -125,7 +125,9 @@ fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Opt
         // The condition is newer than the status.
         (None, condition) if !condition.may_be_ready() => "it has just stopped serving",
         (None, _) => {
-            return stalled(local.program, replica).or_else(|| pending_admission(local, &group.replica));
+            return stalled(local.program, replica)
+                .or_else(|| unreachable_leader(local, &group.replica))
+                .or_else(|| pending_admission(local, &group.replica));
         }
     };
     Some(why.into())
@@ -134,6 +136,17 @@ fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Opt
 fn stalled(program: Program, replica: &Group) -> Option<String> {
     let slot = replica.poison().borrow().as_ref().filter(|it| it.state != PoisonState::Waiting)?.slot;
     Some(format!("it is stuck at slot {slot}: see '{program} skip'"))
+}
+
+/// A replica that only receives keeps up with the log, but it cannot vote, and cannot serve a client.
+fn unreachable_leader(local: &Context<'_>, status: &Status) -> Option<String> {
+    let leader = status.leader?.node;
+    let peer = local.consensus.upgrade()?.peers().into_iter().find(|peer| peer.node == leader)?;
+    (peer.alive == Some(true) && !peer.connected && peer.relay.is_none()).then(|| {
+        format!(
+            "it hears from the leader, node {leader}, but cannot connect to it; check DNS and the network"
+        )
+    })
 }
 
 /// Why stopping another node is not safe yet, although this replica keeps up.

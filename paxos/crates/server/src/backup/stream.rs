@@ -59,20 +59,39 @@ impl Write for Upload<'_> {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReceiveError {
+    #[error("the backup was interrupted: {0}; see the node's log, and try again")]
+    Node(io::Error),
+    #[error("cannot write the backup: {0}")]
+    Output(io::Error),
+}
+
 /// Copies one part of a backup to `to` while verifying it, and flushes `to`.
-pub(crate) async fn receive<W: Write + Send + 'static>(body: Body, to: W) -> io::Result<(BackupHeader, W)> {
+pub(crate) async fn receive<W: Write + Send + 'static>(
+    body: Body,
+    to: W,
+) -> Result<(BackupHeader, W), ReceiveError> {
     let (sender, chunks) = mpsc::channel(QUEUED_WRITES);
     let verified = spawn_blocking(move || {
-        let mut download = Download { chunks, current: Bytes::new(), to };
-        let (header, reader) = Reader::open(&mut download)?;
-        reader.finish()?;
-        if download.read(&mut [0])? > 0 {
-            return Err(io::Error::other("the node sent data after the end"));
+        let mut download = Download { chunks, current: Bytes::new(), to, has_write_failed: false };
+        match verify(&mut download) {
+            Ok(header) => download.to.flush().map(|()| (header, download.to)).map_err(ReceiveError::Output),
+            Err(error) if download.has_write_failed => Err(ReceiveError::Output(error)),
+            Err(error) => Err(ReceiveError::Node(error)),
         }
-        download.to.flush().map(|()| (header, download.to))
     });
-    forward(body.into_data_stream(), sender).await?;
-    verified.await?
+    forward(body.into_data_stream(), sender).await.map_err(ReceiveError::Node)?;
+    verified.await.map_err(|error| ReceiveError::Output(error.into()))?
+}
+
+fn verify(mut download: impl Read) -> io::Result<BackupHeader> {
+    let (header, reader) = Reader::open(&mut download)?;
+    reader.finish()?;
+    if download.read(&mut [0])? > 0 {
+        return Err(io::Error::other("the node sent data after the end"));
+    }
+    Ok(header)
 }
 
 async fn forward(mut body: BodyDataStream, to: mpsc::Sender<Bytes>) -> io::Result<()> {
@@ -88,6 +107,7 @@ struct Download<W> {
     chunks: mpsc::Receiver<Bytes>,
     current: Bytes,
     to: W,
+    has_write_failed: bool,
 }
 
 impl<W: Write> Read for Download<W> {
@@ -95,7 +115,7 @@ impl<W: Write> Read for Download<W> {
         while self.current.is_empty()
             && let Some(chunk) = self.chunks.blocking_recv()
         {
-            self.to.write_all(&chunk)?;
+            self.to.write_all(&chunk).inspect_err(|_| self.has_write_failed = true)?;
             self.current = chunk;
         }
         (&mut self.current).reader().read(buffer)

@@ -134,7 +134,9 @@ impl Certificates {
         let candidates = read.map_err(|why| format!("{UNUSED}: {why}"))?;
         let Some(fallback) = candidates.last() else { return Ok(()) };
         let mut outcome = Ok(());
-        for (candidate, consequence) in candidates.iter().zip(["the old TLS CAs are still trusted", UNUSED]) {
+        // The fallback has the current certificate, and needs no consent.
+        let choices = candidates.iter().take((candidates.len() - 1).max(1));
+        for (candidate, consequence) in choices.zip(["the old TLS CAs are still trusted", UNUSED]) {
             let failed = probe(candidate.clone()).await;
             let objections = failed.iter().filter(|it| it.accepts_current);
             objectors.extend(objections.map(|it| (it.node, it.error.to_string())));

@@ -40,6 +40,9 @@ fn a_sqlite_file_becomes_three_tls_nodes_and_survives_the_loss_of_one_two_and_al
     cluster.bootstrap("--import shop.db");
     assert_eq!([order(&cluster, 2, 1), order(&cluster, 3, 9)], ["8 200", "not enough nails in stock\n 409"]);
     cluster.admin("backup save running.backup");
+    if cfg!(target_os = "linux") {
+        cluster.expect(&cluster.remote("backup save /dev/full"), 1, "cannot write the backup: No space left");
+    }
 
     cluster.destroy(1);
     cluster.start(4, &format!("--join {} --peer {}", cluster.peer(2), cluster.peer(4)));
