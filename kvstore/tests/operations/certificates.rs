@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use kvstore_testkit::{Cluster, HOST, eventually, free_ports, has_tool, http, kvstore, signal};
+use kvstore_testkit::{Cluster, HOST, clock, eventually, free_ports, has_tool, http, kvstore, signal};
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 
@@ -16,16 +16,25 @@ struct Files(tempfile::TempDir);
 impl Files {
     fn new() -> Option<Self> {
         let files =
-            (has_tool("openssl") && has_tool("faketime")).then(|| Self(tempfile::tempdir().unwrap()))?;
-        files.shell(&format!(
-            "faketime -f -345d openssl req -x509 {NEW_KEY} -keyout ca.key -out ca.crt -days 365 -subj /CN=ca \
+            (has_tool("openssl") && clock::can_be_set()).then(|| Self(tempfile::tempdir().unwrap()))?;
+        let past = files.0.path().join("clock");
+        clock::set(&past, -345 * 86_400);
+        files.run(
+            clock::follow(&mut Command::new("sh"), &past),
+            &format!(
+                "openssl req -x509 {NEW_KEY} -keyout ca.key -out ca.crt -days 365 -subj /CN=ca \
              -addext subjectAltName=IP:{HOST}"
-        ));
+            ),
+        );
         Some(files)
     }
 
     fn shell(&self, script: &str) {
-        let output = Command::new("sh").args(["-ec", script]).current_dir(&self.0).output().unwrap();
+        self.run(&mut Command::new("sh"), script);
+    }
+
+    fn run(&self, shell: &mut Command, script: &str) {
+        let output = shell.args(["-ec", script]).current_dir(&self.0).output().unwrap();
         assert!(output.status.success(), "{script}: {}", text(&output));
     }
 

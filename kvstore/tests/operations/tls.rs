@@ -11,7 +11,7 @@ use std::{
 
 use kvstore::net::{Certificates, Client, install_certificates};
 use kvstore_testkit::{
-    Cluster, HOST, TIMEOUT, eventually, free_ports, has_tool, http, run, signal, throughout,
+    Cluster, HOST, TIMEOUT, clock, eventually, free_ports, has_tool, http, run, signal, throughout,
 };
 use paxos_transports::tcp::introduction;
 
@@ -316,31 +316,24 @@ fn a_tls_fault_precedes_the_alarm_for_the_link_that_it_breaks() {
 
 #[test]
 fn config_check_warns_of_a_certificate_or_ca_that_expires_soon() {
-    if !has_tool("faketime") {
+    if !clock::can_be_set() {
         return;
     }
-    for (days, age, expected) in [
-        ("1", "-0d", [false, false]),
-        ("365", "-275d", [false, false]),
-        ("365", "-345d", [false, true]),
-        ("365", "-362d", [true, true]),
+    for (days, age_in_days, expected) in [
+        ("1", 0, [false, false]),
+        ("365", 275, [false, false]),
+        ("365", 345, [false, true]),
+        ("365", 362, [true, true]),
     ] {
         let directory = tempfile::tempdir().expect("a directory");
         let set = directory.path().join("set").display().to_string();
         let file = directory.path().join("kvstore.toml");
-        let mut certs = Command::new("faketime");
-        certs.args([
-            "-f",
-            age,
-            kvstore_testkit::program(),
-            "certs",
-            &set,
-            "--nodes",
-            &HOST.to_string(),
-            "--days",
-            days,
-        ]);
-        assert!(certs.output().expect("faketime runs").status.success());
+        let past = directory.path().join("clock");
+        clock::set(&past, -age_in_days * 86_400);
+        let mut certs = Command::new(kvstore_testkit::program());
+        certs.args(["certs", &set, "--nodes", &HOST.to_string(), "--days", days]);
+        let made = clock::follow(&mut certs, &past).output().expect("the program runs");
+        assert!(made.status.success(), "{}", output_text(&made));
         let settings = format!(
             "id = 1\ncluster = '1={HOST}:1'\ntls-peers = 'require'\ntls-ca = '{set}/ca.crt'\n\
              tls-cert = '{set}/node-1.crt'\ntls-key = '{set}/node-1.key'"

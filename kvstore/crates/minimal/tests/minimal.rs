@@ -372,6 +372,10 @@ fn a_node_with_an_older_copy_of_its_data_says_so_and_exits() {
     assert!(Command::new("cp").arg("-R").args([&data, &copy]).status().unwrap().success());
     cluster.start(3);
     cluster.node(3).write(1..PAST_A_SNAPSHOT);
+    // The writes may take less than a heartbeat interval. A node that starts reports what it holds at once.
+    cluster.processes.kill(3);
+    cluster.start(3);
+    cluster.node(3).verify(0..PAST_A_SNAPSHOT);
     cluster.processes.kill(3);
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(copy, data).unwrap();

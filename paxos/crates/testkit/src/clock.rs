@@ -1,4 +1,6 @@
 //! Gives a process a wall clock that a test can set.
+//!
+//! Do not use the program `faketime`: it fails if a killed process with the same ID has left its semaphore behind.
 
 use std::{fs, path::Path, process::Command};
 
