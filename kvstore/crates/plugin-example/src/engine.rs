@@ -1,6 +1,6 @@
 //! fjall as the engine of a key-value service.
 
-use std::{io, path::Path};
+use std::{fs, io, path::Path};
 
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, Readable as _, Snapshot};
 use paxos_server::kv::{Engine, EngineView, Scan, Visit};
@@ -13,11 +13,28 @@ struct Fjall {
 struct View(Snapshot, Keyspace);
 
 pub(crate) fn open(directory: &Path) -> io::Result<Box<dyn Engine>> {
+    for keyspace in directory.join("keyspaces").read_dir().into_iter().flatten() {
+        verify_version(&keyspace?.path())?;
+    }
     let database =
         Database::builder(directory).max_cached_files(Some(64)).worker_threads(2).open().map_err(to_io)?;
     let state = database.keyspace("state", KeyspaceCreateOptions::default).map_err(to_io)?;
     sync_directories(directory)?;
     Ok(Box::new(Fjall { state, database }))
+}
+
+/// fjall does not verify the file that lists a keyspace's tables, although `current` has its number and its checksum.
+fn verify_version(keyspace: &Path) -> io::Result<()> {
+    let current = fs::read(keyspace.join("current")).unwrap_or_default();
+    let Some((number, rest)) = current.split_first_chunk() else { return Ok(()) };
+    let version = fs::read(keyspace.join(format!("v{}", u64::from_le_bytes(*number))))?;
+    if !rest.starts_with(&xxhash_rust::xxh3::xxh3_128(&version).to_le_bytes()) {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "a list of tables does not match its checksum",
+        ));
+    }
+    Ok(())
 }
 
 /// fjall does not sync every directory that it creates.

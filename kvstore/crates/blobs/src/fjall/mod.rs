@@ -3,6 +3,7 @@
 
 mod error;
 mod journal;
+mod version;
 
 use std::{
     ffi::OsStr,
@@ -59,6 +60,7 @@ impl FjallBlobs {
     pub fn open(directory: &Path) -> io::Result<Self> {
         check_format(directory)?;
         protect_blobs(directory)?;
+        version::verify_all(directory)?;
         let open = || {
             Database::builder(directory)
                 .cache_size(CACHE_BYTES)
@@ -275,10 +277,9 @@ impl BlobStore for FjallBlobs {
     fn check_files(&self) -> io::Result<()> {
         check_metadata(&self.directory, self.blobs.path())?;
         check_file(&self.directory.join("lock"), 0)?;
-        // `current` begins with the number of a version. That of keyspace 0 does not change while the store is open.
-        let catalog = self.directory.join("keyspaces/0");
-        if let Some(number) = fs::read(catalog.join("current"))?.first_chunk() {
-            check_file(&catalog.join(format!("v{}", u64::from_le_bytes(*number))), 1)?;
+        // The version of keyspace 0 does not change while the store is open.
+        if let Some((path, _)) = version::current(&self.directory.join("keyspaces/0"))? {
+            check_file(&path, 1)?;
         }
         // A version keeps its tables and blob files from being deleted, but not the file that lists them.
         let version = self.blobs.tree.current_version();
