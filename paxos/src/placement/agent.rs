@@ -74,7 +74,7 @@ pub(super) struct Agent {
 /// The tasks.
 impl Agent {
     pub(super) fn new(node: Arc<Node>, client: Client, zone: String, host: Box<dyn Host>) -> Self {
-        let _ = node.liveness().cluster.set(client.home.membership());
+        node.liveness().set_home(&client.home);
         Self { node, client, zone, host, failed_at: Mutex::new(None) }
     }
 

@@ -60,11 +60,11 @@ impl Gate {
     pub(super) async fn raise_version(self) {
         while !self.is_active(self.own_version) && self.group.halted().is_none() {
             sleep(POLL_INTERVAL).await;
-            // After the barrier, the membership and the active version are current.
+            // After the barriers, the memberships and the active version are current.
             if self.group.is_leader()
                 && !self.is_active(self.versions().common())
                 && self.group.read_barrier().await.is_ok()
-                && let version = self.versions().common()
+                && let version = self.confirmed_version().await
                 && !self.is_active(version)
                 && let Some(now_ms) = self.time_ms()
                 && let uptime = Uptime::Exactly(self.uptime_ms(now_ms))
@@ -75,6 +75,13 @@ impl Gate {
                 tracing::info!(%group, version, "raised the service's version: older nodes can no longer join");
             }
         }
+    }
+
+    /// The newest version that all nodes support, including those that have joined a sharded cluster while this one was away.
+    async fn confirmed_version(&self) -> u32 {
+        // Every node has version 1, so a new group need not wait for the home group.
+        let is_confirmed = self.versions().common() > 1 && self.liveness.confirm_cluster().await;
+        self.versions().common().min(if is_confirmed { u32::MAX } else { 1 })
     }
 
     /// Publishes the members' versions whenever they are stable, and this replica is not merely behind a raise.

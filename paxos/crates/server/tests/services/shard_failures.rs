@@ -68,6 +68,7 @@ fn a_version_becomes_active_only_after_the_last_node_although_shards_move_meanwh
     let mut cluster = ledger("");
     add_to_all(&cluster, 1, 1);
     join(&mut cluster, 4, "");
+    eventually("ready\n 200", || probe(&cluster, 4, "/readyz"));
     // Some shards will be only on upgraded nodes.
     cluster.release = "sharded 2";
     for node in 1..=3 {
