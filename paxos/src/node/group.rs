@@ -69,6 +69,19 @@ impl Group {
         Self(Opaque::new(shared), WeakOpaque::new())
     }
 
+    /// Makes this the group whose members are all nodes of the cluster.
+    pub(crate) fn become_home(&self, liveness: &Liveness) {
+        let _ = liveness.cluster.set(self.membership());
+        let _ = liveness.home.set(Arc::downgrade(&self.0));
+    }
+
+    /// Waits until the home group, if there is one, lists every node that has joined so far. False if that cannot be confirmed.
+    pub(crate) async fn confirm_home(liveness: &Liveness) -> bool {
+        let Some(home) = liveness.home.get() else { return true };
+        let Some(home) = home.upgrade() else { return false };
+        Self::without_driver(home).read_barrier().await.is_ok()
+    }
+
     /// The id of the group.
     pub fn id(&self) -> GroupId {
         self.0.id

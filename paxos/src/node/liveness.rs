@@ -117,7 +117,7 @@ pub(crate) struct Liveness {
     pub(super) stalled: Mutex<BTreeMap<NodeId, tokio::time::Instant>>,
     /// With placement, the membership of the home group, which lists all nodes.
     pub(crate) cluster: std::sync::OnceLock<tokio::sync::watch::Receiver<crate::Membership>>,
-    home: std::sync::OnceLock<std::sync::Weak<Shared>>,
+    pub(super) home: std::sync::OnceLock<std::sync::Weak<Shared>>,
 }
 
 impl Liveness {
@@ -381,18 +381,6 @@ impl Liveness {
 
     pub(crate) fn wall_clock(&self) -> Duration {
         self.time.wall_clock()
-    }
-
-    pub(crate) fn set_home(&self, home: &super::Group) {
-        let _ = self.cluster.set(home.membership());
-        let _ = self.home.set(Arc::downgrade(&home.0));
-    }
-
-    /// Waits until [`cluster`](Self::cluster) has every node that has joined so far. False if that cannot be confirmed.
-    pub(crate) async fn confirm_cluster(&self) -> bool {
-        let Some(home) = self.home.get() else { return true };
-        let Some(home) = home.upgrade() else { return false };
-        super::Group::without_driver(home).read_barrier().await.is_ok()
     }
 
     /// Like [`health`](Self::health), without what a peer has announced before its connection broke. It may have been upgraded.

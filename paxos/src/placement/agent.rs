@@ -74,7 +74,7 @@ pub(super) struct Agent {
 /// The tasks.
 impl Agent {
     pub(super) fn new(node: Arc<Node>, client: Client, zone: String, host: Box<dyn Host>) -> Self {
-        node.liveness().set_home(&client.home);
+        client.home.become_home(&node.liveness());
         Self { node, client, zone, host, failed_at: Mutex::new(None) }
     }
 

@@ -80,7 +80,7 @@ impl Gate {
     /// The newest version that all nodes support, including those that have joined a sharded cluster while this one was away.
     async fn confirmed_version(&self) -> u32 {
         // Every node has version 1, so a new group need not wait for the home group.
-        let is_confirmed = self.versions().common() > 1 && self.liveness.confirm_cluster().await;
+        let is_confirmed = self.versions().common() > 1 && Group::confirm_home(&self.liveness).await;
         self.versions().common().min(if is_confirmed { u32::MAX } else { 1 })
     }
 

@@ -75,7 +75,7 @@ impl Digests {
     }
 
     /// Like [`map`](Self::map), but keeps the digests of the rows.
-    #[cfg(feature = "runtime")]
+    #[cfg(feature = "std")]
     pub(crate) fn map_each(self, change: impl Fn(u64) -> u64) -> Self {
         let rows = self.rows.map(|rows| RowDigests { values: change(rows.values), ..rows });
         Self { portable: change(self.portable), rows, ..self }
