@@ -76,6 +76,7 @@ impl<M: StateMachine> Sessions<M> {
         &self.machine
     }
 
+    #[cfg(feature = "runtime")]
     pub(crate) const fn machine_mut(&mut self) -> &mut M {
         &mut self.machine
     }
