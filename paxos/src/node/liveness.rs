@@ -117,6 +117,7 @@ pub(crate) struct Liveness {
     pub(super) stalled: Mutex<BTreeMap<NodeId, tokio::time::Instant>>,
     /// With placement, the membership of the home group, which lists all nodes.
     pub(crate) cluster: std::sync::OnceLock<tokio::sync::watch::Receiver<crate::Membership>>,
+    /// With placement, this node's replica of the home group.
     pub(super) home: std::sync::OnceLock<std::sync::Weak<Shared>>,
 }
 

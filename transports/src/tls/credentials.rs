@@ -104,8 +104,8 @@ impl Credentials {
     }
 
     /// Like [`reload`](Self::reload), but returns what could be [adopted](Self::adopt): the new files, then the new
-    /// certificate with the old and the new CAs, then the old certificate with those, if it is
-    /// another. Empty if nothing has changed.
+    /// certificate with the old and the new CAs, then the old certificate with those if the
+    /// certificate has changed. Empty if nothing has changed.
     #[doc(hidden)]
     pub fn candidates(&self) -> Result<Vec<Self>, TlsError> {
         let Some(new) = self.read_changed()? else { return Ok(Vec::new()) };

@@ -134,7 +134,7 @@ impl Certificates {
         let candidates = read.map_err(|why| format!("{UNUSED}: {why}"))?;
         let Some(fallback) = candidates.last() else { return Ok(()) };
         let mut outcome = Ok(());
-        // The fallback has the current certificate, and needs no consent.
+        // The last of several candidates keeps the current certificate, so the peers need not be probed with it.
         let choices = candidates.iter().take((candidates.len() - 1).max(1));
         for (candidate, consequence) in choices.zip(["the old TLS CAs are still trusted", UNUSED]) {
             let failed = probe(candidate.clone()).await;
