@@ -30,7 +30,9 @@ const FIFTH: &str = "518f83f3";
 /// Release 0.2.4, which has cluster version 6.
 const SIXTH: &str = "458d6b5e";
 /// Release 0.2.5, which has cluster version 7.
-const LAST: &str = "ae6a10f4";
+const SEVENTH: &str = "ae6a10f4";
+/// Release 0.2.6, which has cluster version 8.
+const LAST: &str = "b2e4e3e5";
 
 /// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released(release: &str) -> Option<PathBuf> {
@@ -561,6 +563,7 @@ fn catching_up_works_with_an_older_release() {
     each_catches_up_from_the_other_by_log_and_by_snapshot(FOURTH);
     each_catches_up_from_the_other_by_log_and_by_snapshot(FIFTH);
     each_catches_up_from_the_other_by_log_and_by_snapshot(SIXTH);
+    each_catches_up_from_the_other_by_log_and_by_snapshot(SEVENTH);
 }
 
 macro_rules! with_storage {
@@ -581,6 +584,7 @@ macro_rules! with_storage {
                 types_in_both_releases(FOURTH, $feature);
                 types_in_both_releases(FIFTH, $feature);
                 types_in_both_releases(SIXTH, $feature);
+                types_in_both_releases(SEVENTH, $feature);
             }
 
             #[test]

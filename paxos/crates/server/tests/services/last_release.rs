@@ -25,8 +25,10 @@ use crate::{
 
 /// Release 0.2.4, the last one without idempotency keys.
 const BEFORE_KEYS: &str = "458d6b5e";
-/// Release 0.2.5.
-const LAST: &str = "ae6a10f4";
+/// Release 0.2.5, the last one whose archive does not record disputes.
+const BEFORE_DISPUTES: &str = "ae6a10f4";
+/// Release 0.2.6.
+const LAST: &str = "b2e4e3e5";
 
 /// A cluster of a release's build of an example, and the program to start on each node in turn.
 fn released(name: &str, release: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
@@ -154,7 +156,17 @@ async fn an_idempotency_key_holds_through_an_upgrade_and_a_rollback() {
 #[test]
 #[ignore = "needs tools"]
 fn either_release_continues_and_restores_the_archive_of_the_other() {
-    let Some((mut cluster, steps)) = released("ledger", LAST) else { return };
+    continue_and_restore_the_archive(LAST);
+}
+
+#[test]
+#[ignore = ".ci/full older-releases"]
+fn an_archive_that_records_no_disputes_gets_a_new_base() {
+    continue_and_restore_the_archive(BEFORE_DISPUTES);
+}
+
+fn continue_and_restore_the_archive(release: &str) {
+    let Some((mut cluster, steps)) = released("ledger", release) else { return };
     let url = format!("file://{}", cluster.path("archive").display());
     let flags = format!("--archive {url}");
     cluster.bootstrap(&flags);
@@ -171,7 +183,7 @@ fn either_release_continues_and_restores_the_archive_of_the_other() {
         cluster.program = program;
         cluster.start(node, &flags);
         cluster.wait_until_healthy();
-        if step == 2 {
+        if step == 2 && release == BEFORE_DISPUTES {
             cluster.admin("add 0");
             // Release 0.2.5 does not record whether its bases are from a leader that had diverged.
             paxos_testkit::eventually("a new base", || {
