@@ -72,6 +72,8 @@ kinds! {
     SnapshotsFail = "snapshots_fail", Warning;
     /// The state is outvoted or damaged, and awaits a repair or an operator.
     Withheld = "withheld", Warning;
+    /// The database has lost its checksums, and does not serve until its rows have been compared.
+    Unverified = "unverified", Notice;
     /// The replica votes, but does not serve, during an upgrade.
     Standby = "standby", Notice;
     /// A peer's state has replaced this one within the last hour.
@@ -80,7 +82,7 @@ kinds! {
     StateReplaced = "state_replaced", Warning;
     /// The state was too damaged to be opened, within the last hour, and has been set aside.
     StateSetAside = "state_set_aside", Warning;
-    /// The state is wrong or damaged, but serves because no other voter has a better one.
+    /// The state is damaged, but serves because no other voter has a better one.
     StateDamaged = "state_damaged", Critical;
     /// The state differs from a peer's, and no majority confirms it.
     StateDisputed = "state_disputed", Critical;

@@ -6,17 +6,25 @@ use serde::{Deserialize, Serialize};
 /// Whether a replica serves, and if not, why; see [`Group::condition`](crate::Group::condition).
 ///
 /// It says nothing about the rest of the group: a replica that serves may lag, or lack a leader. If several conditions
-/// apply, the replica is in the last of them, which permits the least. Each has an [alarm](crate::alarm) with the details.
+/// apply, the replica is in the last of them, which permits the least. Each that refuses requests has an
+/// [alarm](crate::alarm) with the details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "name", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Condition {
     /// It takes commands and queries.
     Serving,
+    /// It takes them too, but its state was rebuilt or repaired, and has not been compared with a peer's yet. It
+    /// is not ready, and does not become a voter.
+    Unconfirmed,
     /// Its state machine waits for something local, such as free space, and continues by itself.
     Waiting,
     /// Its state machine has stopped before a [poison](crate::Group::poison) command.
     Paused,
+    /// It votes, but its database has lost its checksums, so its rows must first be compared with a peer's.
+    Unverified,
+    /// It votes, but its state differs from a peer's, and no majority confirms it.
+    Disputed,
     /// It votes, but its results are unconfirmed, because its SQLite or another interpreter differs from the group's.
     Standby {
         /// Nothing else is wrong, and it stays on standby until more nodes are upgraded.
@@ -47,16 +55,26 @@ pub(crate) enum Need {
 impl Condition {
     pub(crate) const fn admits(self, need: Need) -> bool {
         match self {
-            Self::Serving => true,
+            Self::Serving | Self::Unconfirmed => true,
             Self::Waiting => !matches!(need, Need::Latest),
             Self::Paused => matches!(need, Need::Any),
-            Self::Standby { .. } | Self::Withheld | Self::Halted { .. } | Self::Quarantined => false,
+            Self::Unverified
+            | Self::Disputed
+            | Self::Standby { .. }
+            | Self::Withheld
+            | Self::Halted { .. }
+            | Self::Quarantined => false,
         }
+    }
+
+    /// Whether clients may see the state, and it keeps up with the log, at least soon.
+    pub const fn serves(self) -> bool {
+        self.admits(Need::Recent)
     }
 
     /// A leader in any other condition hands over, because its service cannot perform a leader's duties.
     pub(crate) const fn may_lead(self) -> bool {
-        matches!(self, Self::Serving)
+        self.admits(Need::Latest)
     }
 
     /// Whether the replica counts as ready once it is in sync. A rolling upgrade must get past one that awaits it.
@@ -77,7 +95,12 @@ impl Condition {
     /// What an operator should do, in words that a node's name completes. `None` if nothing is needed yet.
     pub const fn advice(self) -> Option<&'static str> {
         match self {
-            Self::Serving | Self::Standby { .. } | Self::Withheld => None,
+            Self::Serving
+            | Self::Unconfirmed
+            | Self::Unverified
+            | Self::Disputed
+            | Self::Standby { .. }
+            | Self::Withheld => None,
             Self::Waiting => Some("check the disk and the file locks of"),
             Self::Paused => Some("skip the command that has paused"),
             Self::Halted { .. } => Some("fix what has halted"),
@@ -96,8 +119,11 @@ mod tests {
     fn admission_leadership_the_probes_the_watchdog_and_the_advice_follow_from_the_condition() {
         let table = [
             (Serving, "stale bounded latest leads ready running", None),
+            (Unconfirmed, "stale bounded latest leads running", None),
             (Waiting, "stale bounded running", Some("check the disk and the file locks of")),
             (Paused, "stale running", Some("skip the command that has paused")),
+            (Unverified, "running", None),
+            (Disputed, "running", None),
             (Standby { awaits_upgrade: true }, "ready running", None),
             (Standby { awaits_upgrade: false }, "running", None),
             (Withheld, "running", None),
@@ -108,7 +134,7 @@ mod tests {
         for (condition, expected, advice) in table {
             let columns = [
                 ("stale", condition.admits(Need::Any)),
-                ("bounded", condition.admits(Need::Recent)),
+                ("bounded", condition.serves()),
                 ("latest", condition.admits(Need::Latest)),
                 ("leads", condition.may_lead()),
                 ("ready", condition.may_be_ready()),

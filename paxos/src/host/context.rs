@@ -26,6 +26,7 @@ pub(super) const MAX_READ_TIME: Duration = Duration::from_millis(5);
 const MAX_APPLY_TIME: Duration = Duration::from_millis(5);
 
 pub(crate) const STANDBY_REFUSAL: &str = "this replica is on standby during an upgrade; use another node";
+pub(crate) const DISPUTE_REFUSAL: &str = "the replicas differ, and no majority confirms this one; an operator must choose a state with 'member adopt'";
 
 /// The configuration of a host.
 pub(crate) struct Settings {
@@ -115,10 +116,17 @@ impl GroupView {
                 "this replica waits for its disk or a lock; use another node".into(),
             ),
             Condition::Standby { .. } => (UnavailableCause::Standby, STANDBY_REFUSAL.into()),
+            Condition::Disputed => (UnavailableCause::Withheld, DISPUTE_REFUSAL.into()),
+            Condition::Unverified => (
+                UnavailableCause::Withheld,
+                "this replica withholds its state until a peer confirms it, or 'member adopt' chooses it; use another node"
+                    .into(),
+            ),
             // The reason is for operators only, because it can name files.
             Condition::Withheld => (
                 UnavailableCause::Withheld,
-                "this replica withholds its state until it is repaired; use another node".into(),
+                "this replica withholds its state until it is repaired, or 'member adopt' replaces it; use another node"
+                    .into(),
             ),
             Condition::Paused => (UnavailableCause::Paused, reason(Cause::Paused)),
             _ => (UnavailableCause::Stopped, reason(Cause::Ended)),

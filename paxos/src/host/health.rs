@@ -19,10 +19,13 @@ use crate::{
 };
 
 /// Every condition, at the index that [`Health`] stores.
-const CONDITIONS: [Condition; 9] = [
+const CONDITIONS: [Condition; 12] = [
     Condition::Serving,
+    Condition::Unconfirmed,
     Condition::Waiting,
     Condition::Paused,
+    Condition::Unverified,
+    Condition::Disputed,
     Condition::Standby { awaits_upgrade: true },
     Condition::Standby { awaits_upgrade: false },
     Condition::Withheld,
@@ -34,16 +37,57 @@ const CONDITIONS: [Condition; 9] = [
 /// A cause of a condition. Each has its own owner, so several may apply at once. The last one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
+    /// Set by [`repair`](super::repair).
+    Unconfirmed,
     /// Set by the [`Guard`](super::poison::Guard).
     Waiting,
     /// Set by [`applying`](super::applying).
     Paused,
+    /// Set by [`repair`](super::repair).
+    Unverified,
+    /// Likewise.
+    Disputed,
     /// Set by [`standby`](super::standby).
     Standby,
     /// Set by [`repair`](super::repair).
     Withheld,
     /// Set once, when the group ends.
     Ended,
+}
+
+impl Cause {
+    /// Those for which a state that may be wrong is kept from clients.
+    pub(crate) const WITHHOLDING: [Self; 3] = [Self::Withheld, Self::Disputed, Self::Unverified];
+
+    /// `None` for a condition in which the group does not keep running, or that needs no cause.
+    const fn of(condition: Condition) -> Option<Self> {
+        match condition {
+            Condition::Unconfirmed => Some(Self::Unconfirmed),
+            Condition::Waiting => Some(Self::Waiting),
+            Condition::Paused => Some(Self::Paused),
+            Condition::Unverified => Some(Self::Unverified),
+            Condition::Disputed => Some(Self::Disputed),
+            Condition::Standby { .. } => Some(Self::Standby),
+            Condition::Withheld => Some(Self::Withheld),
+            Condition::Serving | Condition::Halted { .. } | Condition::Quarantined => None,
+        }
+    }
+
+    /// The alarm that lasts as long as the cause, with the words that precede the reason.
+    const fn alarm(self) -> Option<(AlarmKind, &'static str)> {
+        match self {
+            Self::Waiting => Some((AlarmKind::Waiting, "is stalled:")),
+            Self::Paused => Some((AlarmKind::Paused, "has halted:")),
+            Self::Unverified => Some((AlarmKind::Unverified, "answers no clients, because")),
+            Self::Disputed => Some((
+                AlarmKind::StateDisputed,
+                "has different data here than on another node, and no majority confirms it;",
+            )),
+            Self::Standby => Some((AlarmKind::Standby, "is on standby:")),
+            Self::Withheld => Some((AlarmKind::Withheld, "answers no clients, because")),
+            Self::Unconfirmed | Self::Ended => None,
+        }
+    }
 }
 
 pub(crate) struct Health {
@@ -96,28 +140,19 @@ impl Health {
 
     /// Enters a condition in which the group keeps running, or replaces its reason.
     pub(crate) fn enter(&self, condition: Condition, why: String) {
-        let (cause, kind, text) = match condition {
-            Condition::Waiting => (Cause::Waiting, AlarmKind::Waiting, "is stalled:"),
-            Condition::Paused => (Cause::Paused, AlarmKind::Paused, "has halted:"),
-            Condition::Standby { .. } => (Cause::Standby, AlarmKind::Standby, "is on standby:"),
-            Condition::Withheld => (Cause::Withheld, AlarmKind::Withheld, "answers no clients, because"),
-            Condition::Serving | Condition::Halted { .. } | Condition::Quarantined => return,
-        };
-        self.alarms.set(kind, Some(format!("{text} {why}")));
+        let Some(cause) = Cause::of(condition) else { return };
+        if let Some((kind, text)) = cause.alarm() {
+            self.alarms.set(kind, Some(format!("{text} {why}")));
+        }
         self.update(cause, Some((condition, why)));
     }
 
     /// Ends a cause and its alarm, if it applies.
     pub(crate) fn leave(&self, cause: Cause) {
-        let kind = match cause {
-            Cause::Waiting => AlarmKind::Waiting,
-            Cause::Paused => AlarmKind::Paused,
-            Cause::Standby => AlarmKind::Standby,
-            Cause::Withheld => AlarmKind::Withheld,
-            Cause::Ended => return,
-        };
-        if self.has(cause) {
-            self.alarms.set(kind, None);
+        if cause != Cause::Ended && self.has(cause) {
+            if let Some((kind, _)) = cause.alarm() {
+                self.alarms.set(kind, None);
+            }
             self.update(cause, None);
         }
     }
@@ -143,16 +178,19 @@ impl Health {
             Some(state) => causes.insert(cause, state),
             None => causes.remove(&cause),
         };
+        // The other causes end with a comparison, which only follows the standby.
+        let is_stuck = causes.contains_key(&Cause::Waiting) || causes.contains_key(&Cause::Paused);
         let condition = match causes.last_key_value() {
             None => Condition::Serving,
-            Some((Cause::Standby, _)) if causes.len() > 1 => Condition::Standby { awaits_upgrade: false },
+            Some((Cause::Standby, _)) if is_stuck => Condition::Standby { awaits_upgrade: false },
             Some((_, (condition, _))) => *condition,
         };
         let has_halted =
             [AlarmKind::Halted, AlarmKind::Quarantined].iter().any(|it| self.alarms.text(*it).is_some());
         self.metrics.halted.set((has_halted || causes.contains_key(&Cause::Paused)).into());
         self.metrics.quarantined.set((condition == Condition::Quarantined).into());
-        self.metrics.state_withheld.set(causes.contains_key(&Cause::Withheld).into());
+        let is_withheld = Cause::WITHHOLDING.iter().any(|it| causes.contains_key(it));
+        self.metrics.state_withheld.set(is_withheld.into());
         let index = CONDITIONS.iter().position(|it| *it == condition).unwrap_or(CONDITIONS.len());
         self.current.store(index as u8, Ordering::Release);
     }
@@ -162,7 +200,7 @@ impl Health {
 mod tests {
     use std::vec::Vec;
 
-    use super::*;
+    use super::{super::condition::Need, *};
 
     fn health() -> Health {
         Health::new(NodeId(1), GroupId(1))
@@ -173,14 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_has_one_alarm_that_ends_with_it() {
+    fn a_condition_that_refuses_requests_has_one_alarm_that_ends_with_it() {
         for condition in CONDITIONS[1..].iter().filter(|it| it.is_running()) {
             let health = health();
             health.enter(*condition, "why".into());
-            assert_eq!((health.condition(), kinds(&health).len()), (*condition, 1));
-            for cause in [Cause::Waiting, Cause::Paused, Cause::Standby, Cause::Withheld] {
-                health.leave(cause);
-            }
+            let alarms = usize::from(!condition.admits(Need::Latest));
+            assert_eq!((health.condition(), kinds(&health).len()), (*condition, alarms));
+            health.leave(Cause::of(*condition).unwrap());
             assert_eq!((health.condition(), kinds(&health).len()), (Condition::Serving, 0));
             assert_eq!(health.metrics.halted.get() + health.metrics.state_withheld.get(), 0);
         }
