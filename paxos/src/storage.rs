@@ -6,6 +6,7 @@
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 use core::ops::Range;
+use std::path::PathBuf;
 
 use async_trait::async_trait;
 
@@ -276,10 +277,19 @@ pub trait Storage: Send + 'static {
     }
 
     /// Checks that the store could be opened again, and rewrites what it can. A node calls this about once per minute,
-    /// and reads the entries itself, so it should be quick. [`StorageError::Corrupt`] raises an alarm until a later
-    /// call succeeds, and any other error is fatal.
+    /// and reads the entries itself, so it should be quick. After [`StorageError::Corrupt`], the node does not vote until a
+    /// later call succeeds, so do not return it for a lack of space or descriptors. Any other error is fatal.
     async fn check_files(&mut self) -> Result<(), StorageError> {
         Ok(())
+    }
+
+    /// The store's directory, followed by any entries in it that keep their inode while the store is open. Called
+    /// once, after [`recover`](Self::recover).
+    ///
+    /// The node votes only while all of them are in place. It also keeps the files `origin` and `copied` in the
+    /// directory, to notice that it runs on a copy. With the default, it does neither.
+    fn paths(&self) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     /// Makes all writes durable and releases the store. This is the last call.
@@ -313,6 +323,10 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 
     async fn check_files(&mut self) -> Result<(), StorageError> {
         (**self).check_files().await
+    }
+
+    fn paths(&self) -> Vec<PathBuf> {
+        (**self).paths()
     }
 
     async fn close(&mut self) -> Result<(), StorageError> {

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, TryLockError},
     ops::Range,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use async_trait::async_trait;
@@ -48,7 +48,11 @@ fn open_plugin(
     }
     let own = directory::of_plugin(parent, plugin.name);
     directory::create(&own).map_err(failed)?;
-    Ok(Box::new(Locked { storage: (plugin.open)(&own, owner)?, lock: Some(lock) }))
+    Ok(Box::new(Locked {
+        storage: (plugin.open)(&own, owner)?,
+        directories: [parent.into(), own],
+        lock: Some(lock),
+    }))
 }
 
 fn refuse_other_plugin(name: &str, parent: &Path) -> Result<(), StorageError> {
@@ -62,6 +66,8 @@ fn refuse_other_plugin(name: &str, parent: &Path) -> Result<(), StorageError> {
 /// A store, and the lock on its directory until it is closed.
 struct Locked {
     storage: Box<dyn Storage>,
+    /// The one that is locked, and the plug-in's own.
+    directories: [PathBuf; 2],
     lock: Option<Lock>,
 }
 
@@ -90,6 +96,10 @@ impl Storage for Locked {
 
     async fn check_files(&mut self) -> Result<(), StorageError> {
         self.storage.check_files().await
+    }
+
+    fn paths(&self) -> Vec<PathBuf> {
+        self.directories.iter().cloned().chain(self.storage.paths()).collect()
     }
 
     async fn close(&mut self) -> Result<(), StorageError> {

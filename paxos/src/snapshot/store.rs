@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use core::time::Duration;
-use std::io;
+use std::{io, path::Path};
 
 use bytes::Bytes;
 
@@ -123,6 +123,11 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// (`paxos/book/internals/protocol.md#rolled-back-disks`) when it restarts, and cannot confirm that a
     /// poison command (`paxos/book/library/service.md#poison-commands`) may be skipped.
     fn metadata(&self) -> Option<&dyn MetadataStore> {
+        None
+    }
+
+    /// The store's directory, if it has one. The node votes only while that is in place, because its log is trimmed.
+    fn directory(&self) -> Option<&Path> {
         None
     }
 }
@@ -386,5 +391,9 @@ impl<S: SnapshotStore + ?Sized> SnapshotStore for Box<S> {
 
     fn metadata(&self) -> Option<&dyn MetadataStore> {
         (**self).metadata()
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        (**self).directory()
     }
 }

@@ -6,6 +6,7 @@
 //! last-commit  the number of the last commit that was acknowledged as durable: commit u64, crc32c u32
 //! reserve      preallocated space for opening the store on a full disk
 //! headroom     preallocated space for the first commits on a full disk
+//! origin       written by the node, as is `copied`: see `Storage::paths`
 //! inodes/      empty files, for opening the store on a disk without free inodes
 //! ```
 //!
@@ -75,6 +76,13 @@ impl Directory {
 
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The directory, and the engine's folder or database in it.
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        let engine =
+            [self.backend.to_owned(), format!("{}.db", self.backend)].map(|name| self.path.join(name));
+        [self.path.clone()].into_iter().chain(engine.into_iter().filter(|path| path.exists())).collect()
     }
 
     pub(super) fn identity(&self) -> Identity {

@@ -15,7 +15,12 @@ mod space;
 mod tests;
 mod verify;
 
-use std::{fmt, io::ErrorKind, ops::Range, path::Path};
+use std::{
+    fmt,
+    io::ErrorKind,
+    ops::Range,
+    path::{Path, PathBuf},
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -335,11 +340,26 @@ pub(crate) fn is_lost_data(error: &StorageError) -> bool {
         || matches!(cause.kind(), ErrorKind::UnexpectedEof | ErrorKind::NotFound)
 }
 
+/// Whether space or descriptors have run out, which is no loss of data.
+fn is_shortage(error: &StorageError) -> bool {
+    match error {
+        StorageError::Io { cause, .. } => paxos::directory::is_out_of_descriptors(cause),
+        other => matches!(other, StorageError::Full { .. }),
+    }
+}
+
 /// Fails if a file that is in use has been deleted, or is shorter than `bytes`.
 pub(crate) fn check_file(path: &Path, bytes: u64) -> Result<(), StorageError> {
-    paxos::directory::check_file(path, bytes)
-        .map(drop)
-        .map_err(|error| StorageError::Corrupt(error.to_string()))
+    use ErrorKind::{InvalidData, NotADirectory, NotFound, StaleNetworkFileHandle};
+    match paxos::directory::check_file(path, bytes) {
+        Err(error)
+            if matches!(error.kind(), InvalidData | NotADirectory | NotFound | StaleNetworkFileHandle) =>
+        {
+            Err(StorageError::Corrupt(error.to_string()))
+        }
+        // Any other error says nothing about the file, and must not cost the node its vote.
+        _ => Ok(()),
+    }
 }
 
 fn misuse(used: &str) -> StorageError {
@@ -389,10 +409,20 @@ impl<E: Engine> Storage for Store<E> {
     async fn check_files(&mut self) -> Result<(), StorageError> {
         self.running("checked")?;
         match self.engine.check_files() {
-            Ok(()) => self.directory.repair().map_err(|error| StorageError::Corrupt(error.to_string())),
+            Ok(()) => match self.directory.repair() {
+                Err(error) if is_shortage(&error) => {
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot check or rewrite a small file yet");
+                    Ok(())
+                }
+                repaired => repaired.map_err(|error| StorageError::Corrupt(error.to_string())),
+            },
             Err(error @ StorageError::Corrupt(_)) => Err(error),
             Err(error) => self.fail(error),
         }
+    }
+
+    fn paths(&self) -> Vec<PathBuf> {
+        self.directory.paths()
     }
 
     async fn read(
@@ -482,6 +512,10 @@ macro_rules! storage_by_store {
 
             async fn check_files(&mut self) -> Result<(), paxos::StorageError> {
                 self.0.check_files().await
+            }
+
+            fn paths(&self) -> Vec<std::path::PathBuf> {
+                self.0.paths()
             }
 
             async fn close(&mut self) -> Result<(), paxos::StorageError> {

@@ -477,6 +477,10 @@ impl SnapshotStore for FileSnapshots {
         Some(self)
     }
 
+    fn directory(&self) -> Option<&Path> {
+        Some(&self.directory)
+    }
+
     fn metadata(&self) -> Option<&dyn MetadataStore> {
         Some(self)
     }

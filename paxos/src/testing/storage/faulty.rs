@@ -214,6 +214,10 @@ impl<S: Storage> Storage for FaultyStorage<S> {
         self.inner.reclaim().await
     }
 
+    fn paths(&self) -> Vec<std::path::PathBuf> {
+        self.inner.paths()
+    }
+
     async fn close(&mut self) -> Result<(), StorageError> {
         self.refuse()?;
         self.flush().await?;
