@@ -46,7 +46,7 @@ impl PreVote {
             base.schedule_early_election();
             return None;
         }
-        if !base.could_lead() && base.repairable_by_promises().is_none() {
+        if base.following.is_held || (!base.could_lead() && base.repairable_by_promises().is_none()) {
             return None;
         }
         let ballot = base.next_ballot()?;

@@ -19,6 +19,8 @@ pub(super) struct Following {
     heard_at: Time,
     /// When this node starts a pre-vote unless it hears from a leader. `None` while quiesced.
     election_at: Option<Time>,
+    /// Whether the driver forbids elections, because the group may exist elsewhere.
+    pub(super) is_held: bool,
     pub(super) granted: Granted,
     rng: Rng,
 }
@@ -26,7 +28,7 @@ pub(super) struct Following {
 impl Following {
     pub(super) fn new(lease: Option<Lease>, seed: u64, now: Time) -> Self {
         let granted = Granted::new(lease, now);
-        Self { leader: None, heard_at: now, election_at: Some(now), granted, rng: Rng(seed) }
+        Self { leader: None, heard_at: now, election_at: Some(now), is_held: false, granted, rng: Rng(seed) }
     }
 
     /// Resets the PRNG and the timestamps.

@@ -1,7 +1,7 @@
 //! What a replica contributes to the identity of its group. The checks of peers are in `crate::cluster::identity`.
 
-use super::Replica;
-use crate::types::{ChosenMembership, GroupIdentity, NodeId, Slot};
+use super::{Replica, io::Input};
+use crate::types::{ChosenMembership, GroupIdentity, NodeId, Slot, Time};
 
 /// A peer's report of chosen entries that a replica has not learned.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +27,29 @@ impl Replica {
 
     pub(crate) const fn commit_index(&self) -> Slot {
         self.base.log.chosen()
+    }
+
+    pub(crate) const fn has_leader(&self) -> bool {
+        self.base.leader().is_some()
+    }
+
+    /// Whether the latest promise is for a ballot of this node.
+    pub(crate) fn has_campaigned(&self) -> bool {
+        let promised = self.base.log.promised();
+        promised.round > 0 && promised.node == self.base.identity.node
+    }
+
+    /// Whether this replica has accepted an entry in slot 1, and does not know yet that it is chosen.
+    pub(crate) fn holds_first_entry(&self) -> bool {
+        self.commit_index() == Slot::ZERO && self.base.log.get(Slot(1)).is_some()
+    }
+
+    /// While `is_held`, the election timer starts no pre-vote. It expires when the hold ends.
+    pub(crate) fn hold_elections(&mut self, now: Time, is_held: bool) {
+        if core::mem::replace(&mut self.base.following.is_held, is_held) && !is_held && !self.has_leader() {
+            self.base.wait_until(Some(now));
+            self.step(now, Input::Tick);
+        }
     }
 
     pub(crate) fn lag(&self) -> Option<Lag> {

@@ -31,8 +31,9 @@ use super::{
     waiting::{Waiter, Waiting},
 };
 use crate::{
+    alarm::AlarmKind,
     cause::UnavailableCause,
-    cluster::identity::{Screen, Verdict},
+    cluster::identity::{DiskHistory, FirstElection, Screen, Verdict, superseded_by},
     core::{Append, Input, Message, Output, PersistId, Replica, Start, Tombstone},
     peers,
     planted::{self, Bug},
@@ -51,6 +52,10 @@ const MAX_HOLD: Duration = Duration::from_secs(5);
 pub(crate) struct Setup<'a> {
     pub(crate) settings: Settings,
     pub(crate) start: Start,
+    /// The membership that the group was added with.
+    pub(crate) initial: &'a Membership,
+    /// Shared by all groups of the node.
+    pub(crate) history: Arc<DiskHistory>,
     pub(crate) tombstone: Tombstone,
     pub(crate) machine: Box<dyn AnyMachine>,
     /// The result of matching `machine` with the log.
@@ -96,6 +101,8 @@ impl<C> Host<C> {
         let Setup {
             settings,
             mut start,
+            initial,
+            history,
             tombstone,
             mut machine,
             opened,
@@ -115,9 +122,9 @@ impl<C> Host<C> {
         }
         let config = settings.replica.clone();
         let proposed = GroupIdentity::new(start.seed, identity.storage, start.incarnation);
-        let screen = config
-            .pin_storages
-            .then(|| Screen::new(identity.node, settings.is_strict, config.election_timeout));
+        let first_election =
+            FirstElection::new(identity, initial, settings.is_strict, config.election_timeout, history, now);
+        let screen = config.pin_storages.then(|| Screen::new(first_election));
         let mut replica =
             caught("the recovered state contradicts itself", || Replica::new(config, start, now))?;
         if let Some(evidence) = evidence.restored.take() {
@@ -214,6 +221,7 @@ impl<C> Host<C> {
             applying.deadline(),
             reads.freshness.deadline(),
             unconfirmed.deadline(),
+            self.parts.screen.as_ref().and_then(|screen| screen.first_election.deadline()),
         ];
         due.into_iter().flatten().min()
     }
@@ -257,7 +265,7 @@ impl<C> Host<C> {
         let parts = &mut self.parts;
         match event {
             Event::Tick => cx.step(Input::Tick),
-            Event::Message { from, storage, message } => parts.receive(cx, from, storage, message),
+            Event::Message { from, storage, message } => parts.receive(cx, from, storage, message)?,
             Event::Reached(peer, storage) => {
                 if parts.screen.as_mut().is_some_and(|screen| screen.on_reached(cx.replica, peer, storage)) {
                     send(cx, &[peer], Screen::introduction(cx.replica));
@@ -417,6 +425,10 @@ impl<C> Host<C> {
         if let Some(input) = parts.reads.freshness.poll(now, || cx.waiting.next_token()) {
             cx.step(input);
         }
+        if let Some(screen) = &mut parts.screen {
+            let is_held = screen.first_election.poll(cx.replica, now);
+            cx.replica.hold_elections(now, is_held);
+        }
         parts.applying.poll(cx);
         parts.unconfirmed.poll(cx);
         parts.audit.poll(cx);
@@ -533,6 +545,10 @@ impl<C> Host<C> {
         self.log_handover(outline);
         alarms::follow_status(group, &self.base.replica, &status);
         self.parts.incidents.update(now, group);
+        if let Some(screen) = &self.parts.screen {
+            let absent = screen.first_election.absent_members(&self.base.replica, now);
+            group.health.alarms.set_for_peers(AlarmKind::AbsentMember, absent);
+        }
         self.parts.repair.show_past(now, group);
         *lock(&group.metrics.last_handover) = self.base.replica.last_handover().copied();
         self.gauges.set(now, outline, &status, &group.metrics, group.identity.node);
@@ -565,18 +581,26 @@ impl Parts {
         from: NodeId,
         storage: StorageId,
         message: Message,
-    ) {
+    ) -> Result<(), End> {
         if !cx.group.guard.gate.may_receive(from, storage) && !is_introduction(&message) {
-            return;
+            return Ok(());
         }
         let check = |screen: &mut Screen| screen.check(cx.replica, cx.now, (from, storage), &message);
         match self.screen.as_mut().map_or(Verdict::Deliver, check) {
             Verdict::Deliver => {}
             Verdict::Answer => send(cx, &[from], Screen::introduction(cx.replica)),
-            Verdict::Drop => return,
-            Verdict::Report(sighting) => return cx.io.notify(Notice::Stranger(sighting)),
+            Verdict::Drop => return Ok(()),
+            Verdict::Report(sighting) => {
+                cx.io.notify(Notice::Stranger(sighting));
+                return Ok(());
+            }
+            Verdict::Halt(sighting) => {
+                cx.io.notify(Notice::Stranger(sighting));
+                return Err(End::Stuck(superseded_by(from)));
+            }
         }
         cx.step(Input::Message { from, storage, message });
+        Ok(())
     }
 
     fn receive_audit<I: Io>(

@@ -16,6 +16,7 @@ use super::{
 use crate::{
     address_book::AddressBook,
     alarm::Alarms,
+    cluster::identity::DiskHistory,
     core,
     snapshot::SnapshotStore,
     support::unwind::lock,
@@ -30,6 +31,7 @@ pub(super) struct Environment {
     pub(super) identity: Identity,
     /// See [`NodeBuilder::strict_bootstrap`](super::NodeBuilder::strict_bootstrap).
     pub(super) is_strict: bool,
+    pub(super) history: Arc<DiskHistory>,
     pub(super) clock: Clock,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) storage: storage::Handle,

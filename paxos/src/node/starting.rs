@@ -225,6 +225,7 @@ impl Node {
             config,
             identity,
             is_strict,
+            history: Arc::default(),
             clock,
             transport,
             storage,
@@ -276,6 +277,11 @@ impl Node {
     ///
     /// `membership` is the group's initial membership and must be the same on every node. Groups can be added
     /// at any time and in any order. Peer messages for a group are dropped until it is added.
+    ///
+    /// The group's first election needs every initial voter, because one that is absent may hold its data. Until then the
+    /// group raises [`AbsentMember`](crate::alarm::AlarmKind::AbsentMember). A majority is enough on nodes that already
+    /// are members of another group with peers. A sole initial voter waits about a second for members that remember it,
+    /// and then catches up from them; if they come later, it halts. See `paxos/book/internals/protocol.md#identity`.
     ///
     /// The log after [`StateMachine::applied`] is replayed in the background. The group accepts requests in
     /// the meantime, and linearizable reads wait for the replay. Damaged log entries and lost snapshots are
@@ -467,6 +473,8 @@ impl Node {
                 build: *super::executable::BUILD,
             },
             start,
+            initial: &membership,
+            history: Arc::clone(&self.environment.history),
             tombstone,
             machine,
             opened: &opened,

@@ -26,9 +26,8 @@
 //! | empty, started with `add_group` | nodes that have echoed a heartbeat that it sent to the addresses in the initial membership; it adopts their identity |
 //! | empty, started with `join_group` | the first group that contacts it, or with `node::NodeBuilder::strict_bootstrap` only a group that its discovery finds |
 //!
-//! An empty replica asks each initial member whether the group exists, and takes no part in a first election if one
-//! says so. A majority of empty nodes that can reach no member with data is indistinguishable from a new cluster,
-//! and bootstraps one, with a new identity.
+//! An empty replica asks each initial member whether the group exists, and takes no part in a first election until all
+//! have answered that it does not. A sole initial member also obeys its former peers; see [`FirstElection`].
 //!
 //! A node that has removed the group knows its identity. Its next replica stores no entry until a peer has presented
 //! an identity, or all initial voters have reported empty logs. In the second case, the removed group is foreign. After
@@ -36,6 +35,7 @@
 //!
 //! These cases are not covered:
 //!
+//! - If all initial members are empty, and there are several, they bootstrap again beside any members that were added later.
 //! - A group has no identity for up to one election timeout after its first election, and never without
 //!   `core::Config::pin_storages`.
 //! - Nodes of earlier releases preserve the identity, but do not check it.
@@ -47,6 +47,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod contacts;
+mod first_election;
 mod screen;
 mod stranger;
 #[cfg(test)]
@@ -55,6 +56,7 @@ mod tests;
 pub use self::stranger::Stranger;
 pub(crate) use self::{
     contacts::Contacts,
+    first_election::{DiskHistory, FirstElection, superseded_by},
     screen::{Screen, Verdict, belongs_to_group},
     stranger::Sighting,
 };

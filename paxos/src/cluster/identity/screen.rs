@@ -2,42 +2,34 @@
 //!
 //! A replica is *new* until it has learned a chosen membership. It cannot know the group's identity yet, so
 //! it listens only to the nodes that it has reached at the addresses that it was given, and adopts theirs. It
-//! takes part in a first election only if none of them reports an existing group.
+//! takes part in a first election only if none of them reports an existing group; see [`FirstElection`].
 //!
 //! Any other replica obeys a disk that its membership does not list only after that disk has presented a
 //! membership with the same identity. Leaders send theirs to every silent peer, and candidates with every
 //! pre-vote, so a dropped message causes the presentation.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use core::time::Duration;
+use alloc::collections::BTreeMap;
 
-use super::stranger::{Sighting, insert_bounded};
+use super::{
+    first_election::{Claim, FirstElection},
+    stranger::{Sighting, insert_bounded},
+};
 use crate::{
     core::{Message, Replica},
     planted::{self, Bug},
     types::{ChosenMembership, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
 };
 
-/// Users filter logs by this name, so it does not follow the module's path.
-const LOG_TARGET: &str = "paxos::identity::screen";
-
 /// One replica's knowledge of which disks belong to its group.
 #[derive(Clone, Debug)]
 pub(crate) struct Screen {
-    own: NodeId,
-    /// See [`NodeBuilder::strict_bootstrap`](crate::node::NodeBuilder::strict_bootstrap).
-    is_strict: bool,
-    election_timeout: Duration,
+    pub(crate) first_election: FirstElection,
     /// The identity that a peer has presented while the replica's log had none.
     adopted: Option<GroupIdentity>,
     /// The disks that have presented a membership, or were listed in a newer one of this group.
     presented: BTreeMap<NodeId, (StorageId, Origin)>,
     /// See [`Contacts`](super::Contacts).
     reached: BTreeMap<NodeId, StorageId>,
-    /// The initial members that have reported to this new replica whether the group exists.
-    answered: BTreeSet<NodeId>,
-    /// When a first election was first held up by a missing answer.
-    waits_since: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,20 +47,13 @@ pub(crate) enum Verdict {
     Drop,
     /// Drop it, and report the sender.
     Report(Sighting),
+    /// Likewise, and halt: the sender is a former peer of this sole initial member, which has bootstrapped again.
+    Halt(Sighting),
 }
 
 impl Screen {
-    pub(crate) const fn new(own: NodeId, is_strict: bool, election_timeout: Duration) -> Self {
-        Self {
-            own,
-            is_strict,
-            election_timeout,
-            adopted: None,
-            presented: BTreeMap::new(),
-            reached: BTreeMap::new(),
-            answered: BTreeSet::new(),
-            waits_since: None,
-        }
+    pub(crate) const fn new(first_election: FirstElection) -> Self {
+        Self { first_election, adopted: None, presented: BTreeMap::new(), reached: BTreeMap::new() }
     }
 
     /// The replica's membership as a message. From a new replica it asks whether the group exists: every
@@ -81,7 +66,7 @@ impl Screen {
     /// Records a reached disk. Returns whether to send it the [introduction](Self::introduction).
     pub(crate) fn on_reached(&mut self, replica: &Replica, node: NodeId, storage: StorageId) -> bool {
         insert_bounded(&mut self.reached, node, storage);
-        self.answered.remove(&node);
+        self.first_election.forget_answer(node);
         let own = replica.chosen_membership();
         is_new(own)
             && !planted::is(Bug::EmptyNodesBootstrapAgain)
@@ -96,7 +81,11 @@ impl Screen {
         message: &Message,
     ) -> Verdict {
         let own = replica.chosen_membership();
-        if self.is_unreached(own, node, storage) {
+        let claim = self.first_election.claim(replica, now, node, message);
+        if claim == Claim::InTime {
+            insert_bounded(&mut self.reached, node, storage);
+        }
+        if claim != Claim::Late && self.is_unreached(own, node, storage) {
             return Verdict::Report(Sighting { node, storage, foreign: None });
         }
         if is_new(own) && self.could_mix_groups(replica, (node, storage), message) {
@@ -104,10 +93,17 @@ impl Screen {
         }
         let mut verdict = Verdict::Deliver;
         if let Message::Members { at, membership } | Message::NotAdmitted { at, membership } = message {
-            match self.origin_of(replica, *at, membership) {
+            // A replica that leads has no identity until it has recorded one.
+            let is_second = claim == Claim::Late && is_new(own);
+            match if is_second { Some(Origin::Foreign) } else { self.origin_of(replica, *at, membership) } {
                 Some(Origin::Foreign) => {
                     insert_bounded(&mut self.presented, node, (storage, Origin::Foreign));
-                    return Verdict::Report(Sighting { node, storage, foreign: Some(membership.clone()) });
+                    let sighting = Sighting { node, storage, foreign: Some(membership.clone()) };
+                    return if claim == Claim::Late {
+                        Verdict::Halt(sighting)
+                    } else {
+                        Verdict::Report(sighting)
+                    };
                 }
                 Some(Origin::Same) => self.accept(own, (node, storage), *at, membership),
                 None if *at > own.at && !self.is_trusted(own, node, storage) => return Verdict::Drop,
@@ -134,7 +130,7 @@ impl Screen {
 
     /// Whether a new replica was told where its peers are. Otherwise it joins the first group that asks.
     const fn has_addresses(&self, own: &ChosenMembership) -> bool {
-        own.membership.version > 0 || self.is_strict
+        own.membership.version > 0 || self.first_election.is_strict
     }
 
     /// Whether a peer's membership, chosen at `at`, comes from this group's bootstrap. `None` if it is too
@@ -204,16 +200,7 @@ impl Screen {
     /// Whether a new replica may act on `message` as far as elections are concerned. A pre-vote needs both a
     /// request and a grant, so this checks both the voter and the candidate.
     fn may_elect(&mut self, replica: &Replica, now: Time, from: NodeId, message: &Message) -> bool {
-        let is_answer = matches!(
-            message,
-            Message::Members { .. }
-                | Message::NotAdmitted { .. }
-                | Message::Learned { .. }
-                | Message::CanvassReply { .. }
-        );
-        if is_answer && replica.chosen_membership().membership.member(from).is_some() {
-            self.answered.insert(from);
-        }
+        self.first_election.note_answer(replica, from, message);
         let (candidate, is_behind) = match *message {
             _ if planted::is(Bug::EmptyNodesBootstrapAgain) => return true,
             Message::Canvass { chosen, .. } => {
@@ -227,21 +214,7 @@ impl Screen {
             }
             _ => return true,
         };
-        !is_behind && (candidate > Slot::ZERO || !self.awaits_answers(replica, now))
-    }
-
-    /// Whether a first election must wait for an initial member that is up and has not answered. Groups can be
-    /// added at any time, so by default it waits only for one election timeout.
-    fn awaits_answers(&mut self, replica: &Replica, now: Time) -> bool {
-        let is_pending = |node| node != self.own && replica.is_up(node) && !self.answered.contains(&node);
-        let Some(peer) = replica.chosen_membership().membership.voters().find(|node| is_pending(*node))
-        else {
-            return false;
-        };
-        if self.waits_since.is_none() {
-            tracing::info!(target: LOG_TARGET, node = %self.own, %peer, "the first election waits until the peer has reported whether it has data");
-        }
-        self.is_strict || now.since(*self.waits_since.get_or_insert(now)) < self.election_timeout
+        !is_behind && (candidate > Slot::ZERO || !self.first_election.awaits_answers(replica, now))
     }
 }
 

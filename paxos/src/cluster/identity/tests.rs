@@ -1,4 +1,4 @@
-use alloc::vec;
+use alloc::{sync::Arc, vec, vec::Vec};
 use core::time::Duration;
 
 use super::*;
@@ -34,9 +34,16 @@ struct Node(Screen, Replica, Time);
 impl Node {
     /// `membership` was chosen in `slot`, the last one.
     fn with(slot: u64, membership: Membership, is_strict: bool) -> Self {
+        Self::sharing(Arc::default(), slot, membership, is_strict)
+    }
+
+    /// One of the groups of the node that has this `history`.
+    fn sharing(history: Arc<DiskHistory>, slot: u64, membership: Membership, is_strict: bool) -> Self {
         let slot = Slot(slot);
+        let identity = Identity { node: NodeId(3), storage: StorageId(30), ..Identity::default() };
+        let first_election = FirstElection::new(identity, &membership, is_strict, SECOND, history, at(0));
         let start = Start {
-            identity: Identity { node: NodeId(3), storage: StorageId(30), ..Identity::default() },
+            identity,
             membership: ChosenMembership { at: slot, ballot: Ballot::ZERO, membership },
             hard_state: HardState { chosen: slot, membership: slot, ..HardState::default() },
             group: GroupId(1),
@@ -47,12 +54,16 @@ impl Node {
             tail: vec![],
             damaged: vec![],
         };
-        Self(Screen::new(NodeId(3), is_strict, SECOND), Replica::new(Config::default(), start, at(0)), at(0))
+        Self(Screen::new(first_election), Replica::new(Config::default(), start, at(0)), at(0))
     }
 
     /// An empty initial member that has reached nodes 1 and 2.
     fn empty(is_strict: bool) -> Self {
-        let mut node = Self::with(0, members([0; 3], None), is_strict);
+        Self::empty_sharing(Arc::default(), is_strict)
+    }
+
+    fn empty_sharing(history: Arc<DiskHistory>, is_strict: bool) -> Self {
+        let mut node = Self::sharing(history, 0, members([0; 3], None), is_strict);
         for peer in [1, 2] {
             assert!(node.0.on_reached(&node.1, NodeId(peer), StorageId(peer * 10)));
             node.1.step(at(0), Input::PeerAlive(NodeId(peer)));
@@ -89,6 +100,26 @@ impl Node {
             self.1.step(self.2, Input::Message { from, storage, message });
         }
         verdict
+    }
+
+    /// Runs the replica until `seconds`, as its host does. Returns whether it has campaigned.
+    fn campaigns_by(&mut self, seconds: u32) -> bool {
+        while self.2 < at(seconds) {
+            self.2 = self.2.plus(SECOND / 10);
+            let is_held = self.0.first_election.poll(&self.1, self.2);
+            self.1.hold_elections(self.2, is_held);
+            self.1.step(self.2, Input::Tick);
+            while let Some(output) = self.1.poll() {
+                if let Output::Persist { id, .. } = output {
+                    self.1.step(self.2, Input::Persisted(id));
+                }
+            }
+        }
+        self.1.has_campaigned()
+    }
+
+    fn waits_for(&self) -> Vec<u64> {
+        self.0.first_election.absent_members(&self.1, self.2).iter().map(|(node, _)| node.0).collect()
     }
 
     fn obeys(&mut self, from: (u64, u64)) -> bool {
@@ -222,14 +253,97 @@ fn an_empty_replica_does_not_bootstrap_once_a_peer_has_reported_the_group() {
 }
 
 #[test]
-fn only_a_strict_replica_keeps_waiting_for_a_peer_that_is_up_and_does_not_answer() {
-    for is_strict in [false, true] {
-        let mut node = Node::empty(is_strict);
+fn a_voter_that_has_not_answered_is_awaited_unless_the_disk_is_a_member_elsewhere() {
+    // The disks that another group lists, whether the node is strict, whether node 1 is up, and whether it is awaited.
+    let cases = [
+        ([0; 3], false, true, true),
+        ([0; 3], false, false, true),
+        ([0; 3], true, false, true),
+        ([10, 20, 31], false, false, true),
+        ([10, 20, 30], false, true, false),
+        ([10, 20, 30], false, false, false),
+        ([10, 20, 30], true, true, true),
+        ([10, 20, 30], true, false, false),
+    ];
+    for case @ (disks, is_strict, is_up, is_awaited) in cases {
+        let history = Arc::<DiskHistory>::default();
+        Node::sharing(history.clone(), 5, members(disks, Some(7)), is_strict).campaigns_by(1);
+        let mut node = Node::empty_sharing(history, is_strict);
+        node.hears_commit_index((2, 20), 0);
         assert_eq!(node.bootstraps(), (false, false));
+        assert_eq!(node.waits_for(), [], "nodes that start together raise no alarm");
         node.2 = at(100);
-        assert_eq!(node.bootstraps(), (!is_strict, !is_strict));
-        node.1.step(at(100), Input::PeerSilent(NodeId(1)));
+        if !is_up {
+            node.1.step(at(100), Input::PeerSilent(NodeId(1)));
+        }
+        assert_eq!(node.bootstraps(), (!is_awaited, !is_awaited), "{case:?}");
+        assert_eq!(node.waits_for(), Vec::from_iter(is_awaited.then_some(1)), "{case:?}");
+    }
+}
+
+#[test]
+fn a_voter_that_is_down_is_not_awaited_once_a_leader_has_written_the_first_entry() {
+    let ballot = Ballot { round: 1, node: NodeId(2) };
+    let first = Slot(1);
+    let chosen = Slot::ZERO;
+    let entries = vec![crate::core::batch::encode(ballot, &[])];
+    let here = Message::Accept { ballot, start: first, first, entries, chosen };
+    let at_a_peer = Message::Learned { from: Slot(2), entries: vec![], chosen };
+    for message in [here, at_a_peer] {
+        let mut node = Node::empty(true);
+        node.1.step(at(0), Input::PeerSilent(NodeId(1)));
+        assert_eq!(node.bootstraps(), (false, false));
+        node.receive((2, 20), message);
         assert_eq!(node.bootstraps(), (true, true));
+    }
+}
+
+fn alone() -> Membership {
+    Membership::new([Member::voter(NodeId(3), "")])
+}
+
+/// The membership of a cluster that lists node 3 with this disk and this address.
+fn listing(disk: u64, address: &str) -> Message {
+    let mut membership = members([10, 20, disk], Some(7));
+    membership.members[2].address = address.into();
+    Message::Members { at: Slot(50), membership }
+}
+
+#[test]
+fn a_sole_initial_member_gives_way_to_former_peers_and_to_nobody_else() {
+    for (disk, address, is_former) in [(31, "", true), (31, "production", false), (0, "", false)] {
+        let mut early = Node::with(0, alone(), false);
+        assert!(!early.campaigns_by(1));
+        assert_eq!(early.receive((1, 10), listing(disk, address)) == Verdict::Deliver, is_former);
+        assert_eq!(early.campaigns_by(3), !is_former);
+        assert_eq!(early.campaigns_by(100), !is_former);
+        assert_eq!(early.waits_for(), Vec::from_iter(is_former.then_some(1)));
+
+        for has_identity in [false, true] {
+            let mut late = Node::with(0, alone(), false);
+            has_identity.then(|| late.1.propose_identity(GroupIdentity(8)));
+            assert!(late.campaigns_by(if has_identity { 10 } else { 2 }));
+            assert_eq!(matches!(late.receive((1, 10), listing(disk, address)), Verdict::Halt(_)), is_former);
+        }
+    }
+}
+
+#[test]
+fn a_stray_node_delays_a_sole_initial_member_only_once() {
+    let mut node = Node::with(0, alone(), false);
+    for second in 1..=3 {
+        assert_eq!(node.campaigns_by(second), second == 3);
+        node.receive((1, 10), listing(31, "production"));
+    }
+}
+
+#[test]
+fn former_peers_of_one_group_keep_the_others_from_bootstrapping_only_on_a_strict_node() {
+    for is_strict in [false, true] {
+        let history = Arc::<DiskHistory>::default();
+        let [mut first, mut second] = [(); 2].map(|()| Node::sharing(history.clone(), 0, alone(), is_strict));
+        first.receive((1, 10), listing(31, ""));
+        assert_eq!(second.campaigns_by(10), !is_strict);
     }
 }
 

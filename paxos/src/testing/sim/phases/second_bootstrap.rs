@@ -1,10 +1,10 @@
 //! A group is bootstrapped, or could be, while its first history still exists. The two must never mix.
 
-use std::{format, vec, vec::Vec};
+use std::{format, sync::Arc, vec, vec::Vec};
 
 use super::recovery::{becomes_healthy, dispensable_node, wipe};
 use crate::{
-    cluster::identity::{Screen, Verdict},
+    cluster::identity::{FirstElection, Screen, Verdict},
     core::{Config, Input, Output, Replica, Start, Token},
     testing::sim::{
         cluster::{Cluster, Node, Startup, group_id, index_of},
@@ -20,7 +20,8 @@ use crate::{
     wire::{Envelope, Frames, Outgoing},
 };
 
-/// A member's script bootstraps the group again on a new disk, takes writes, and adds the other members.
+/// A member's script bootstraps the group again on a new disk, takes writes, and adds the other members. Or it stays
+/// alone, and must then halt when its former peers reach it.
 pub(super) fn bootstrap_again(sim: &mut Simulation<'_>) -> Check {
     let cluster = &mut sim.cluster;
     let group = cluster.any_group();
@@ -40,12 +41,15 @@ pub(super) fn bootstrap_again(sim: &mut Simulation<'_>) -> Check {
         let command = cluster.command();
         second.step(cluster, Input::Propose { token: Token(0), command })?;
     }
+    let stays_alone = cluster.world.random.chance(300);
     let others = cluster.membership(group).members.iter().filter(|member| index_of(member.node) != victim);
     let changes =
         others.map(|member| Change::AddLearner { node: member.node, address: member.address.clone() });
     let changes = changes.collect();
     let expected = second.replica.chosen_membership().membership.version;
-    second.step(cluster, Input::ChangeMembership { token: Token(0), expected, changes, force: false })?;
+    if !stays_alone {
+        second.step(cluster, Input::ChangeMembership { token: Token(0), expected, changes, force: false })?;
+    }
     let own = second.replica.status(second.now);
 
     cluster.diverted = Some((victim, Vec::new()));
@@ -67,7 +71,12 @@ pub(super) fn bootstrap_again(sim: &mut Simulation<'_>) -> Check {
         "identity",
         "the second bootstrap has reacted to the first: {now:?}"
     );
-    for node in cluster.members(group).into_iter().filter(|node| *node != victim) {
+    ensure!(
+        second.has_halted == stays_alone,
+        "identity",
+        "a second bootstrap must halt beside its former peers exactly if it is alone, which is {stays_alone}"
+    );
+    for node in cluster.members(group).into_iter().filter(|node| *node != victim && !stays_alone) {
         ensure!(
             cluster.nodes[node].reports_a_stranger(&cluster.world),
             "identity",
@@ -80,7 +89,8 @@ pub(super) fn bootstrap_again(sim: &mut Simulation<'_>) -> Check {
     becomes_healthy(sim)
 }
 
-/// All nodes restart, and a majority finds an empty volume. They must wait until their disks are back.
+/// All nodes restart, and a majority finds an empty volume. They must wait until their disks are back, even if the others
+/// are down.
 pub(super) fn start_majority_empty(sim: &mut Simulation<'_>) -> Check {
     let cluster = &mut sim.cluster;
     let initial = cluster.world.plan.nodes;
@@ -110,14 +120,17 @@ pub(super) fn start_majority_empty(sim: &mut Simulation<'_>) -> Check {
         // This node can hear of the group only from the other empty ones.
         (0..initial).filter(|node| !empty.contains(node)).for_each(|node| cluster.network.cut(node, first));
     }
-    (0..initial).try_for_each(|node| cluster.start(node))?;
+    let stay_down: Vec<usize> =
+        (0..initial).filter(|node| !empty.contains(node) && cluster.world.random.chance(500)).collect();
+    (0..initial).filter(|node| !stay_down.contains(node)).try_for_each(|node| cluster.start(node))?;
     for _ in 0..8 {
         sim.run_for_elections(1)?;
         let leader = empty.iter().find(|node| sim.cluster.nodes[**node].leads_any());
-        ensure!(leader.is_none(), "identity", "an empty node leads while a member with data is up");
+        ensure!(leader.is_none(), "identity", "an empty node leads, although a member has data");
     }
     let cluster = &mut sim.cluster;
     cluster.network.heal_all();
+    stay_down.into_iter().try_for_each(|node| cluster.start(node))?;
     for (&node, (storage, contents, files)) in empty.iter().zip(volumes) {
         cluster.crash(node)?;
         let hardware = &mut cluster.nodes[node].hardware;
@@ -149,6 +162,7 @@ struct Second {
     group: GroupId,
     replica: Replica,
     screen: Screen,
+    has_halted: bool,
     now: Time,
 }
 
@@ -161,6 +175,9 @@ impl Second {
         let incarnation = Incarnation(1);
         let config = Config::default();
         let membership = Membership::new([Member::voter(identity.node, hardware.address.clone())]);
+        let now = Time::default();
+        let first_election =
+            FirstElection::new(identity, &membership, false, config.election_timeout, Arc::default(), now);
         let start = Start {
             group,
             identity,
@@ -173,11 +190,10 @@ impl Second {
             damaged: vec![],
             snapshot: None,
         };
-        let screen = Screen::new(identity.node, false, config.election_timeout);
-        let now = Time::default();
+        let screen = Screen::new(first_election);
         let mut replica = Replica::new(config, start, now);
         replica.propose_identity(GroupIdentity::new(seed, identity.storage, incarnation));
-        let mut second = Self { identity, group, replica, screen, now };
+        let mut second = Self { identity, group, replica, screen, has_halted: false, now };
         while second.replica.chosen_membership().at == Slot::ZERO {
             second.run(cluster, 100 * MS).expect("a sole member sends nothing");
         }
@@ -192,11 +208,13 @@ impl Second {
             for frame in frames.iter().filter(|frame| frame.prefix().group == self.group) {
                 let from = frame.prefix().from;
                 let storage = frame.prefix().storage;
-                if let Ok(message) = frame.message()
-                    && let Verdict::Deliver | Verdict::Answer =
-                        self.screen.check(&self.replica, self.now, (from, storage), &message)
-                {
-                    self.replica.step(self.now, Input::Message { from, storage, message });
+                let Ok(message) = frame.message() else { continue };
+                match self.screen.check(&self.replica, self.now, (from, storage), &message) {
+                    Verdict::Deliver | Verdict::Answer => {
+                        self.replica.step(self.now, Input::Message { from, storage, message });
+                    }
+                    Verdict::Halt(_) => self.has_halted = true,
+                    Verdict::Drop | Verdict::Report(_) => {}
                 }
             }
         }

@@ -1,13 +1,16 @@
 //! What the groups of a running node share, and what each of them can reach.
 
-use std::{format, string::String, vec::Vec};
+use std::{format, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
 use super::hardware::Hardware;
 use crate::{
     address_book::AddressBook,
-    cluster::{identity::Contacts, relay::Relays},
+    cluster::{
+        identity::{Contacts, DiskHistory},
+        relay::Relays,
+    },
     core::Config,
     peers::{Beat, Peers},
     testing::sim::{
@@ -61,6 +64,7 @@ pub(super) struct EventLoop {
     pub(super) peers: Peers,
     pub(super) relays: Relays,
     pub(super) contacts: Contacts,
+    pub(super) history: Arc<DiskHistory>,
     pub(super) book: AddressBook,
 }
 
@@ -76,6 +80,7 @@ impl EventLoop {
             peers: Peers::new(incarnation, config.heartbeat_interval, config.election_timeout, now),
             relays: Relays::new(own, config.election_timeout),
             contacts: Contacts::new(config, incarnation),
+            history: Arc::new(DiskHistory::since(now)),
             book: AddressBook::default(),
         }
     }

@@ -55,7 +55,9 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         let subject = position.subject(cx, &*machine);
         cx.group.results.restored(&cx.group.history, subject)?;
     }
-    let start = recover(cx, incarnation, &opened)?;
+    let joins = cx.hardware.startup[cx.group.index] == Startup::Join;
+    let initial = if joins { Membership::default() } else { cx.group.first.clone() };
+    let start = recover(cx, incarnation, &opened, &initial)?;
     let promised = start.hard_state.promised;
     let chosen = start.hard_state.chosen.max(position.restored_at);
     let stored = start.tail.last().map_or(chosen, |(slot, _)| *slot);
@@ -80,6 +82,8 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
     let setup = Setup {
         settings,
         start,
+        initial: &initial,
+        history: Arc::clone(&cx.event_loop.history),
         tombstone: cx.hardware.tombstones[cx.group.index].clone(),
         machine: Box::new(machine),
         opened: &opened,
@@ -135,7 +139,12 @@ fn open_machine(
 }
 
 /// Checks what the disk holds of a starting replica, and returns it.
-fn recover(cx: &mut Context<'_, '_>, incarnation: Incarnation, opened: &Opened) -> Result<Start, Violation> {
+fn recover(
+    cx: &mut Context<'_, '_>,
+    incarnation: Incarnation,
+    opened: &Opened,
+    initial: &Membership,
+) -> Result<Start, Violation> {
     let snapshot = opened.found.newest.clone();
     let upto = snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto);
     let state = cx.hardware.disk.durable.group(cx.group.id());
@@ -143,8 +152,6 @@ fn recover(cx: &mut Context<'_, '_>, incarnation: Incarnation, opened: &Opened) 
     let restarted = cx.group.oracle.restarted(cx.hardware.acceptor(), state, upto);
     cx.world.require_unless_altered(cx.hardware.id, restarted)?;
     observe_start(&mut cx.world.coverage, state, upto);
-    let empty = Membership::default();
-    let first = if cx.hardware.startup[cx.group.index] == Startup::Join { &empty } else { &cx.group.first };
     Ok(Start {
         group: cx.group.id(),
         identity: cx.hardware.identity(),
@@ -152,7 +159,7 @@ fn recover(cx: &mut Context<'_, '_>, incarnation: Incarnation, opened: &Opened) 
         seed: cx.world.random.bits(),
         membership: opened
             .trimmed_membership(state.hard.membership, state.trimmed)
-            .unwrap_or_else(|| state.membership(first)),
+            .unwrap_or_else(|| state.membership(initial)),
         hard_state: state.hard,
         trimmed: state.trimmed,
         tail: state.tail(),
