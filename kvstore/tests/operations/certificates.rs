@@ -171,12 +171,32 @@ fn a_revocation_of_a_running_node_is_reported_on_both_sides() {
             1,
             "still trusted: the new files fail with node 2 (TLS handshake failed: the other side's certificate is on a revocation",
         ),
-        (2, "revoked.crt is on a revocation list in the CA file; issue a new certificate"),
+        (2, "revoked.crt is on a revocation list in the CA file, or its CA is; issue a new certificate"),
     ] {
         eventually("the alarm", || {
             signal(cluster.pid(node), "-HUP");
             let alarms = cluster.status(node).map_err(|error| error.to_string())?["alarms"].to_string();
             if alarms.contains(expected) { Ok(()) } else { Err(alarms) }
         });
+    }
+}
+
+#[test]
+fn an_unreadable_ca_file_is_the_same_error_for_a_renewal_a_check_and_a_start() {
+    let Some(files) = Files::new() else { return };
+    let cluster = files.start(1, "ca", &["--storage=memory", "--tls-resp", &free_address()]);
+    files.shell(
+        "openssl x509 -in ca.crt -outform DER -out ca.der && cat ca.der >>ca.crt
+         printf 'id = 1\ncluster = \"1=127.0.0.1:1\"\ntls-ca = \"ca.crt\"\n' >kvstore.toml",
+    );
+    let expected = "ca.crt contains DER, not only PEM; remove that part";
+    eventually("the alarm", || {
+        signal(cluster.pid(1), "-HUP");
+        let alarms = cluster.status(1).map_err(|error| error.to_string())?["alarms"].to_string();
+        if alarms.contains(expected) { Ok(()) } else { Err(alarms) }
+    });
+    for command in [&["config", "check"][..], &["serve", "--config", "kvstore.toml"]] {
+        let output = kvstore(command).current_dir(&files.0).output().unwrap();
+        assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
     }
 }

@@ -176,7 +176,7 @@ pub(crate) fn describe(error: &Error) -> String {
             "the other side's certificate is not signed by a trusted CA".into()
         }
         Error::InvalidCertificate(CertificateError::Revoked) => {
-            "the other side's certificate is on a revocation list in the CA file".into()
+            "the other side's certificate is on a revocation list in the CA file, or its CA is".into()
         }
         Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
             format!("the other side's certificate expired at {}", date(*not_after))

@@ -10,8 +10,8 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, ClientConnection, ServerConfig, ServerConnection,
-    client::{Resumption, VerifierBuilderError},
+    CertificateError, ClientConfig, ClientConnection, ServerConfig, ServerConnection,
+    client::Resumption,
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
     server::{NoServerSessionStorage, danger::ClientCertVerifier as _},
@@ -20,10 +20,11 @@ use rustls::{
 use tokio::net::TcpStream;
 
 use super::{
+    ca_file::CaFile,
     certificate::{Certificate, authority_periods, chain_periods, first_end},
     defect::Defect,
     names::server_name,
-    pem::{certificates, key, revocation_lists},
+    pem::{authorities, certificates, key},
     requirement::{Requirement, Subject},
     verifier::Verifier,
 };
@@ -37,7 +38,8 @@ use crate::{
 pub struct CredentialFiles {
     /// The certificate, including intermediate certificates, and its private key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The CAs that are trusted to sign the other side's certificate.
+    /// The CAs that are trusted to sign the other side's certificate, their revocation lists, and certificates
+    /// that are trusted as themselves.
     pub authorities: Option<PathBuf>,
 }
 
@@ -81,7 +83,7 @@ impl Credentials {
     ///
     /// A file is unreadable or invalid, or the key does not match the certificate.
     pub fn load(files: CredentialFiles) -> Result<Self, TlsError> {
-        let loaded = Loaded::new(&files, read(&files)?)?;
+        let loaded = Loaded::checked(&files, read(&files)?)?;
         Ok(Self {
             files: Arc::new(files),
             current: Arc::new(RwLock::new(Arc::new(loaded))),
@@ -142,7 +144,7 @@ impl Credentials {
         if contents == self.current().contents {
             return Ok(None);
         }
-        let loaded = Loaded::new(&self.files, contents)?;
+        let loaded = Loaded::checked(&self.files, contents)?;
         let current = self.current();
         // An expired certificate is not worth keeping.
         if self.check(&current, &Requirement::Dates).is_ok() {
@@ -297,14 +299,18 @@ impl Credentials {
         self.current().chain.clone()
     }
 
-    /// Whether a caller that presents `chain` would be accepted as [`Callers::Certified`].
-    pub(super) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+    /// Whether a caller that presents `chain` would be accepted as [`Callers::Certified`], or is revoked. A
+    /// revocation must not let a client pass for a node.
+    pub(super) fn recognizes(&self, chain: &[CertificateDer<'_>]) -> bool {
         let loaded = self.current();
         let (Some(verifier), Some((certificate, intermediates))) = (&loaded.verifier, chain.split_first())
         else {
             return false;
         };
-        verifier.verify_client_cert(certificate, intermediates, UnixTime::now()).is_ok()
+        matches!(
+            verifier.verify_client_cert(certificate, intermediates, UnixTime::now()),
+            Ok(_) | Err(rustls::Error::InvalidCertificate(CertificateError::Revoked))
+        )
     }
 }
 
@@ -329,6 +335,19 @@ impl Loaded {
         Certificate::parse(self.chain.first()?)
     }
 
+    /// For contents as they are on disk. The union of two valid CA files may pair a list with the wrong CA of
+    /// its name, which is no reason to refuse a renewal.
+    fn checked(files: &CredentialFiles, contents: Vec<Vec<u8>>) -> Result<Self, TlsError> {
+        let loaded = Self::new(files, contents)?;
+        if let (Some(path), Some(verifier)) = (&files.authorities, &loaded.verifier) {
+            verifier
+                .file()
+                .check_signatures()
+                .map_err(|why| TlsError(format!("{} {why}", path.display())))?;
+        }
+        Ok(loaded)
+    }
+
     fn new(files: &CredentialFiles, contents: Vec<Vec<u8>>) -> Result<Self, TlsError> {
         #[allow(deprecated, reason = "the provider with post-quantum keys takes much longer to build")]
         let provider = Arc::new(ring::default_provider());
@@ -347,17 +366,11 @@ impl Loaded {
         let verifier = match &files.authorities {
             None => None,
             Some(path) => {
-                let text = next();
-                let verifier =
-                    Verifier::new(certificates(path, text)?, revocation_lists(path, text)?, &provider);
-                Some(Arc::new(verifier.map_err(|error| match error {
-                    VerifierBuilderError::InvalidCrl(why) => TlsError(format!(
-                        "{} contains an unusable revocation list ({why:?}); it must be a complete list of version 2, for which \
-                         `openssl ca` needs the setting crlnumber",
-                        path.display()
-                    )),
-                    _ => TlsError(format!("{} contains no usable CA certificate", path.display())),
-                })?))
+                let (certificates, lists) = authorities(path, next())?;
+                let verifier = CaFile::new(certificates, &lists, &provider).and_then(|file| {
+                    Verifier::new(file, &provider).map_err(|why| format!("is unusable: {why}"))
+                });
+                Some(Arc::new(verifier.map_err(|why| TlsError(format!("{} {why}", path.display())))?))
             }
         };
         let chain = own.as_ref().map(|own| own.cert.clone()).unwrap_or_default();
@@ -400,7 +413,7 @@ impl Loaded {
             periods: chain_periods(&chain),
             authority_periods: verifier
                 .as_ref()
-                .map(|it| authority_periods(&chain, it.trusted()))
+                .map(|it| authority_periods(&chain, &it.file().certificates()))
                 .unwrap_or_default(),
             chain,
             verifier,

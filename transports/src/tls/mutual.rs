@@ -53,7 +53,7 @@ impl MutualTls {
                 Err(format!("the caller's certificate is not for '{name}', the name of the nodes"))
             }
             // The clients' CA may be an intermediate of the nodes' CA, or be listed in both files.
-            None if clients.is_some_and(|clients| clients.credentials.trusts(&chain)) => {
+            None if clients.is_some_and(|clients| clients.credentials.recognizes(&chain)) => {
                 Err("the caller presented a client certificate, which is not valid for a peer".into())
             }
             _ => Ok(()),
@@ -63,6 +63,6 @@ impl MutualTls {
     /// Whether [`check_is_node`](Self::check_is_node) can reject the certificates of `clients` without also
     /// rejecting this node's certificate.
     pub(crate) fn distinguishes_nodes_from(&self, clients: &Self) -> bool {
-        self.node_name.is_some() || !clients.credentials.trusts(&self.credentials.chain())
+        self.node_name.is_some() || !clients.credentials.recognizes(&self.credentials.chain())
     }
 }

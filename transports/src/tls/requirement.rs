@@ -75,7 +75,7 @@ impl Requirement {
                      every node",
                 ),
                 Err(Error::InvalidCertificate(CertificateError::Revoked)) => fail(
-                    "is on a revocation list in the CA file; issue a new certificate, or remove this node",
+                    "is on a revocation list in the CA file, or its CA is; issue a new certificate, or remove this node",
                 ),
                 Err(error) => {
                     fail(&format!("fails verification; another node would report: {}", describe(&error)))

@@ -1,10 +1,10 @@
 //! Verifies the other side's certificate.
 //!
-//! rustls does all path building and cryptography. This module adds one rule: a certificate that is itself in
-//! the CA file needs no issuer. `openssl req -x509` marks a self-signed certificate as a CA, and rustls never
-//! accepts a CA as an end entity. The rule grants no new trust, because the holder of such a certificate's
-//! key can already issue certificates that are accepted. The handshake still proves possession of that key.
-//! A CA with name constraints is excluded from the rule, since it cannot issue certificates for every name.
+//! rustls builds and verifies the path, from the certificates that the [`CaFile`] allows. This module adds one
+//! rule: a certificate that is itself in the CA file is pinned, and needs no issuer. rustls would not accept
+//! it on its own, because one that is no CA is no trust anchor, and one from `openssl req -x509` is marked as
+//! a CA, which cannot be an end entity. The handshake still proves possession of its key. A certificate with
+//! name constraints is never pinned, because its own names might violate them.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -17,7 +17,7 @@ use rustls::{
         verify_server_name,
     },
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime},
     server::{
         ParsedCertificate, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
@@ -28,37 +28,35 @@ use x509_cert::der::oid::{
     db::rfc5280::{ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH},
 };
 
-use super::{TlsError, certificate::Certificate, defect::Defect};
+use super::{TlsError, ca_file::CaFile, certificate::Certificate, defect::Defect};
 
 #[derive(Debug)]
 pub(super) struct Verifier {
-    trusted: Vec<CertificateDer<'static>>,
+    file: CaFile,
+    subjects: Vec<DistinguishedName>,
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
 }
 
 impl Verifier {
-    /// Fails if no certificate in `trusted` is usable, or a revocation list is not. Of several `lists` from one CA, the last counts. A CA needs none.
-    pub(super) fn new(
-        trusted: Vec<CertificateDer<'static>>,
-        mut lists: Vec<CertificateRevocationListDer<'static>>,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Self, VerifierBuilderError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted.iter().cloned());
-        let roots = Arc::new(roots);
-        lists.reverse();
-        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
+    pub(super) fn new(file: CaFile, provider: &Arc<CryptoProvider>) -> Result<Self, VerifierBuilderError> {
+        // A file may have only pinned certificates, but rustls requires an anchor. This one verifies nothing.
+        let keyless = TrustAnchor {
+            subject: Vec::new().into(),
+            subject_public_key_info: Vec::new().into(),
+            name_constraints: None,
+        };
+        let roots = Arc::new(file.anchors().chain([keyless]).collect::<RootCertStore>());
         Ok(Self {
-            trusted,
-            servers: servers.with_crls(lists.clone()).allow_unknown_revocation_status().build()?,
-            clients: clients.with_crls(lists).allow_unknown_revocation_status().build()?,
+            subjects: file.subjects(),
+            file,
+            servers: WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?,
+            clients: WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?,
         })
     }
 
-    pub(super) fn trusted(&self) -> &[CertificateDer<'static>] {
-        &self.trusted
+    pub(super) fn file(&self) -> &CaFile {
+        &self.file
     }
 
     /// Verifies a certificate as a client's and as a server's, except for its names.
@@ -76,21 +74,23 @@ impl Verifier {
         }
     }
 
-    fn is_in_ca_file(&self, der: &CertificateDer<'_>) -> bool {
-        self.trusted.iter().any(|trusted| trusted.as_ref() == der.as_ref())
-    }
-
     /// Whether the certificate needs no issuer: it is in the CA file, and is valid for `purpose` at the time
     /// `now`.
     fn is_pinned(&self, der: &CertificateDer<'_>, purpose: ObjectIdentifier, now: UnixTime) -> bool {
         let is_usable =
             |it: Certificate| it.is_valid_at(now) && it.allows(purpose) && !it.has_name_constraints();
-        self.is_in_ca_file(der) && Certificate::parse(der).is_some_and(is_usable)
+        self.file.vouches_for(der) && Certificate::parse(der).is_some_and(is_usable)
     }
 
     /// Replaces `error` with advice if its cause is a common one. `host` is the server's name, or `None` for
     /// a client's certificate.
-    fn explain(&self, error: Error, der: &CertificateDer<'_>, host: Option<&str>) -> Error {
+    fn explain(
+        &self,
+        error: Error,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: Option<&str>,
+    ) -> Error {
         let (Error::InvalidCertificate(cause), Some(certificate)) = (&error, Certificate::parse(der)) else {
             return error;
         };
@@ -108,18 +108,23 @@ impl Verifier {
             CertificateError::InvalidPurposeContext { .. } => reissue(wrong_usage),
             CertificateError::ExpiredContext { time, .. } if certificate.is_valid_at(*time) => in_chain("has expired"),
             CertificateError::UnsupportedSignatureAlgorithmContext { .. } => reissue(Defect::SignatureAlgorithm),
-            CertificateError::Other(_) if certificate.is_ca() && !self.is_in_ca_file(der) => TlsError(
+            CertificateError::Other(_) if certificate.is_ca() && !self.file.vouches_for(der) => TlsError(
                 "the other side's certificate is self-signed or is a CA certificate; to trust it, add it to the CA file".into(),
             ),
             CertificateError::Other(_) if !certificate.allows(purpose(host)) => reissue(wrong_usage),
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                let Some(issuer) = self.file.false_issuer([der].into_iter().chain(intermediates)) else {
+                    return error;
+                };
+                TlsError(format!(
+                    "the other side's certificate is issued under '{issuer}', which is in the CA file but is not a \
+                     CA; a CA needs basicConstraints=CA:TRUE, and keyCertSign if it has a keyUsage"
+                ))
+            }
             _ => return error,
         };
         CertificateError::Other(OtherError(Arc::new(advice))).into()
     }
-}
-
-const fn is_revoked<T>(verified: &Result<T, Error>) -> bool {
-    matches!(verified, Err(Error::InvalidCertificate(CertificateError::Revoked)))
 }
 
 const fn purpose(host: Option<&str>) -> ObjectIdentifier {
@@ -135,15 +140,15 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chained = self.servers.verify_server_cert(certificate, intermediates, name, ocsp_response, now);
-        let verified = if !is_revoked(&chained) && self.is_pinned(certificate, ID_KP_SERVER_AUTH, now) {
+        let unrevoked = self.file.unrevoked(certificate, intermediates)?;
+        let verified = if self.is_pinned(certificate, ID_KP_SERVER_AUTH, now) {
             ParsedCertificate::try_from(certificate)
                 .and_then(|parsed| verify_server_name(&parsed, name))
                 .map(|()| ServerCertVerified::assertion())
         } else {
-            chained
+            self.servers.verify_server_cert(certificate, &unrevoked, name, ocsp_response, now)
         };
-        verified.map_err(|error| self.explain(error, certificate, Some(&name.to_str())))
+        verified.map_err(|error| self.explain(error, certificate, intermediates, Some(&name.to_str())))
     }
 
     fn verify_tls12_signature(
@@ -171,7 +176,7 @@ impl ServerCertVerifier for Verifier {
 
 impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.clients.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -180,13 +185,13 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let chained = self.clients.verify_client_cert(certificate, intermediates, now);
-        let verified = if !is_revoked(&chained) && self.is_pinned(certificate, ID_KP_CLIENT_AUTH, now) {
+        let unrevoked = self.file.unrevoked(certificate, intermediates)?;
+        let verified = if self.is_pinned(certificate, ID_KP_CLIENT_AUTH, now) {
             ParsedCertificate::try_from(certificate).map(|_| ClientCertVerified::assertion())
         } else {
-            chained
+            self.clients.verify_client_cert(certificate, &unrevoked, now)
         };
-        verified.map_err(|error| self.explain(error, certificate, None))
+        verified.map_err(|error| self.explain(error, certificate, intermediates, None))
     }
 
     fn verify_tls12_signature(
@@ -237,6 +242,12 @@ mod tests {
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone()
     }
 
+    fn trusting(certificates: Vec<CertificateDer<'static>>) -> Verifier {
+        #[allow(deprecated, reason = "the provider that `Credentials` uses")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        Verifier::new(CaFile::new(certificates, &[], &provider).unwrap(), &provider).unwrap()
+    }
+
     #[test]
     fn a_defect_of_an_intermediate_certificate_is_not_blamed_on_the_node() {
         let named = |name, mut params: CertificateParams| {
@@ -255,57 +266,11 @@ mod tests {
             let mut own = params(&[]);
             own.is_ca = IsCa::NoCa;
             let own = own.signed_by(&key, &Issuer::new(middle, middle_key)).unwrap();
-            #[allow(deprecated, reason = "the provider that `Credentials` uses")]
-            let provider = Arc::new(rustls::crypto::ring::default_provider());
-            let verifier = Verifier::new(vec![trusted], Vec::new(), &provider).unwrap();
+            let verifier = trusting(vec![trusted]);
             let now = UnixTime::since_unix_epoch(Duration::from_hours(55 * 365 * 24));
             let error = verifier.verify_node(own.der(), &[intermediate.der().clone()], now).unwrap_err();
             let text = crate::socket::describe(&error);
             assert!(text.starts_with("an intermediate certificate") && text.contains(expected), "{text}");
-        }
-    }
-
-    #[test]
-    fn the_last_revocation_list_of_a_ca_counts_also_for_a_certificate_in_the_ca_file() {
-        let mut ca = params(&[]);
-        ca.distinguished_name.push(DnType::CommonName, "root");
-        let ca = rcgen::CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
-        let issued = [1_u64, 2, 3].map(|serial| {
-            let mut own = params(&[]);
-            own.is_ca = IsCa::NoCa;
-            own.serial_number = Some(serial.into());
-            own.signed_by(&KeyPair::generate().unwrap(), &ca).unwrap().der().clone()
-        });
-        let list = |serials: &[u64]| {
-            let time = date_time_ymd(2021, 1, 1);
-            let revoke = |&serial: &u64| rcgen::RevokedCertParams {
-                serial_number: serial.into(),
-                revocation_time: time,
-                reason_code: None,
-                invalidity_date: None,
-            };
-            let list = rcgen::CertificateRevocationListParams {
-                this_update: time,
-                next_update: date_time_ymd(2022, 1, 1),
-                crl_number: 1.into(),
-                issuing_distribution_point: None,
-                revoked_certs: serials.iter().map(revoke).collect(),
-                key_identifier_method: rcgen::KeyIdMethod::Sha256,
-            };
-            list.signed_by(&ca).unwrap().der().clone()
-        };
-        #[allow(deprecated, reason = "the provider that `Credentials` uses")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let trusted = vec![ca.der().clone(), issued[2].clone()];
-        assert!(Verifier::new(trusted.clone(), vec![vec![1].into()], &provider).is_err());
-        let verifier = Verifier::new(trusted, vec![list(&[]), list(&[2, 3])], &provider).unwrap();
-        let now = UnixTime::since_unix_epoch(Duration::from_hours(55 * 365 * 24));
-        for (certificate, is_valid) in issued.iter().zip([true, false, false]) {
-            let server = verifier.verify_server_cert(certificate, &[], &"db".try_into().unwrap(), &[], now);
-            assert_eq!(
-                [server.is_ok(), verifier.verify_client_cert(certificate, &[], now).is_ok()],
-                [is_valid; 2]
-            );
         }
     }
 
@@ -320,10 +285,8 @@ mod tests {
         constrained.name_constraints =
             Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
         let constrained = self_signed(&constrained);
-        #[allow(deprecated, reason = "the provider that `Credentials` uses")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let trusted = vec![listed.clone(), server_only.clone(), client_only.clone(), constrained.clone()];
-        let verifier = Verifier::new(trusted, Vec::new(), &provider).unwrap();
+        let verifier = trusting(trusted);
         for (certificate, host, year, as_server, as_client) in [
             (&listed, "db", 2025, true, true),
             (&listed, "other", 2025, false, true),

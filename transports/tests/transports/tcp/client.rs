@@ -290,16 +290,26 @@ mod tls {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
-    use crate::tcp::tls::{Authority, authority};
+    use crate::tcp::{
+        tls::{Authority, authority},
+        tls_ca_file::revocation_list,
+    };
 
     fn credentials(name: &str, issuer: &Authority, trusted: &[&Authority]) -> Credentials {
+        with_ca_file(name, issuer, trusted.iter().map(|ca| ca.pem()).collect())
+    }
+
+    /// The name is also the serial number.
+    fn with_ca_file(name: &str, issuer: &Authority, ca_file: String) -> Credentials {
         let directory = tempfile::tempdir().unwrap();
         let [certificate, key, authorities] = ["cert", "key", "ca"].map(|file| directory.path().join(file));
         let pair = KeyPair::generate().unwrap();
-        let signed = CertificateParams::new([name.to_owned()]).unwrap().signed_by(&pair, issuer).unwrap();
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        params.serial_number = Some(name.as_bytes().to_vec().into());
+        let signed = params.signed_by(&pair, issuer).unwrap();
         fs::write(&certificate, signed.pem()).unwrap();
         fs::write(&key, pair.serialize_pem()).unwrap();
-        fs::write(&authorities, trusted.iter().map(|ca| ca.pem()).collect::<String>()).unwrap();
+        fs::write(&authorities, ca_file).unwrap();
         let files = CredentialFiles { certificate: Some((certificate, key)), authorities: Some(authorities) };
         Credentials::load(files).unwrap()
     }
@@ -347,6 +357,20 @@ mod tls {
             assert!(error.to_string().contains(expected), "{error}");
             security.introduction(&replica.address, TIMEOUT).await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_revoked_client_certificate_is_not_accepted_from_a_peer() {
+        let nodes = authority();
+        let clients = authority();
+        let security =
+            Security::tls(credentials("127.0.0.1", &nodes, &[&nodes, &clients]), None, true).unwrap();
+        let list = revocation_list(vec![b"client".to_vec().into()]).signed_by(&clients).unwrap();
+        let config = server(with_ca_file("127.0.0.1", &nodes, clients.pem() + &list.pem().unwrap()));
+        let replica = Replica::alone(security, config).await;
+        let as_peer = Security::tls(credentials("client", &clients, &[&nodes]), None, true).unwrap();
+        let error = as_peer.introduction(&replica.address, TIMEOUT).await.unwrap_err();
+        assert!(error.to_string().contains("client certificate"), "{error}");
     }
 
     #[test]

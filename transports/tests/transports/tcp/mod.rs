@@ -4,6 +4,8 @@ mod client;
 mod duplicates;
 #[cfg(feature = "tls")]
 mod tls;
+#[cfg(feature = "tls")]
+mod tls_ca_file;
 
 use std::{
     sync::{Arc, Mutex},
