@@ -5,7 +5,7 @@
 //!
 //! 1. Only a CA is a trust anchor.
 //! 2. A list revokes the certificates on it that were signed with the same key as the list, unless a later
-//!    list of that key replaces it. If the list's key is unknown, it revokes those that claim the same issuer.
+//!    list of that key replaces it. If the list's key is unknown, it revokes those that claim its issuer.
 //! 3. A certificate is also revoked if all known certificates of its issuer are.
 //! 4. A revoked certificate counts for nothing, whether it is in the file or is presented.
 
@@ -65,8 +65,8 @@ impl CaFile {
             let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
             if let Err(VerifierBuilderError::InvalidCrl(why)) = builder.with_crls([der.clone()]).build() {
                 return Err(format!(
-                    "contains an unusable revocation list (number {number}: {why:?}); it must be a complete list \
-                     of version 2, for which `openssl ca` needs the setting crlnumber"
+                    "contains an unusable revocation list (number {number}: {why:?}); it must be a \
+                     complete list of version 2, for which `openssl ca` needs the setting crlnumber"
                 ));
             }
             List::parse(der).ok_or_else(|| format!("is damaged: revocation list {number} is malformed"))
@@ -94,10 +94,11 @@ impl CaFile {
                 continue;
             }
             let problem = if signature.is_supported(self.algorithms) {
-                "does not match the key of the CA with that name; replace it if it is damaged, or remove it if \
-                 it is from a former key"
+                "does not match the key of the CA with that name; replace it if it is damaged, or remove \
+                 it if it is from a former key"
             } else {
-                "is signed with an unsupported algorithm, such as SHA-1; reissue it with `openssl ca -gencrl -md sha256`"
+                "is signed with an unsupported algorithm, such as SHA-1; reissue it with \
+                 `openssl ca -gencrl -md sha256`"
             };
             return Err(format!(
                 "contains an unusable revocation list: number {}, from '{}', {problem}",

@@ -4,10 +4,10 @@
 //! [`Credentials`] are loaded from PEM files and can be reloaded while in use. A reload affects only new
 //! connections.
 //!
-//! The other side's certificate must be X.509 version 3, and either chain to a CA in the CA file or be in that
-//! file itself. The revocation lists in that file apply to the whole chain. A server's certificate must also
-//! list the host in its `subjectAltName`. For the usual defects, the error includes the `openssl` command
-//! that reissues the certificate.
+//! The other side's certificate must be X.509 version 3, and either chain to a CA in the CA file or be in
+//! that file itself. The revocation lists in that file apply to the whole chain. A server's certificate must
+//! also list the host in its `subjectAltName`. For the usual defects, the error includes the `openssl`
+//! command that reissues the certificate.
 
 mod ca_file;
 mod certificate;

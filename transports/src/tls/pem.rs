@@ -50,8 +50,9 @@ fn check_is_text(text: &[u8]) -> Result<(), String> {
     const UTF_16_DASHES: &[u8] = b"-\0-\0-";
     let find = |part: &[u8]| text.windows(part.len()).position(|window| window == part);
     if find(DER_NAME).is_some() {
-        return Err("contains DER, not only PEM; remove that part, and append the output of `openssl crl -inform DER \
-                    -in FILE` for a revocation list, or of `openssl x509 -inform DER -in FILE` for a certificate"
+        return Err("contains DER, not only PEM; remove that part, and append the output of \
+                    `openssl crl -inform DER -in FILE` for a revocation list, or of \
+                    `openssl x509 -inform DER -in FILE` for a certificate"
             .into());
     }
     // Any byte can be half of a character in UTF-16.

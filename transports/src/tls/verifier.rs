@@ -1,10 +1,10 @@
 //! Verifies the other side's certificate.
 //!
-//! rustls builds and verifies the path, from the certificates that the [`CaFile`] allows. This module adds one
-//! rule: a certificate that is itself in the CA file is pinned, and needs no issuer. rustls would not accept
-//! it on its own, because one that is no CA is no trust anchor, and one from `openssl req -x509` is marked as
-//! a CA, which cannot be an end entity. The handshake still proves possession of its key. A certificate with
-//! name constraints is never pinned, because its own names might violate them.
+//! rustls builds and verifies the path, from the certificates that the [`CaFile`] allows. This module adds
+//! one rule: a certificate that is itself in the CA file is pinned, and needs no issuer. rustls would not
+//! accept it on its own, because one that is no CA is no trust anchor, and one from `openssl req -x509` is
+//! marked as a CA, which cannot be an end entity. The handshake still proves possession of its key. A
+//! certificate with name constraints is never pinned, because its own names might violate them.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -117,8 +117,8 @@ impl Verifier {
                     return error;
                 };
                 TlsError(format!(
-                    "the other side's certificate is issued under '{issuer}', which is in the CA file but is not a \
-                     CA; a CA needs basicConstraints=CA:TRUE, and keyCertSign if it has a keyUsage"
+                    "the other side's certificate is issued under '{issuer}', which is in the CA file \
+                     but is not a CA; a CA needs basicConstraints=CA:TRUE, and keyCertSign if it has a keyUsage"
                 ))
             }
             _ => return error,
