@@ -10,11 +10,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{
-    ReadError, StateMachine as _,
-    node::{PoisonState, Read},
-};
-use paxos_server::backup::poison_caveat;
+use paxos::{ReadError, StateMachine as _, node::Read};
+use paxos_server::backup::rescue_caveat;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::{
@@ -52,8 +49,8 @@ pub(crate) enum BackupError {
 pub(crate) struct BackupStream(mpsc::Receiver<io::Result<Bytes>>);
 
 impl Backups {
-    /// Starts a backup of `replicas`, and returns its completed header. With `may_rescue`, one that is paused before
-    /// a poison command contributes the state that it has.
+    /// Starts a backup of `replicas`, and returns its completed header. With `may_rescue`, one that does not serve
+    /// contributes the state that it has.
     pub(crate) async fn begin(
         &self,
         replicas: &[Arc<Replica>],
@@ -63,10 +60,9 @@ impl Backups {
         let permit = Arc::clone(&self.0).try_acquire_owned().map_err(|_| BackupError::Busy)?;
         let mut groups = Vec::with_capacity(replicas.len());
         for replica in replicas {
-            let poison = replica.group().poison().borrow().clone();
-            let paused = poison.filter(|poison| may_rescue && poison.state == PoisonState::Paused);
-            let read = if paused.is_some() { LOCAL } else { Read::Linearizable };
-            header.caveats.extend(paused.map(|poison| poison_caveat(replica.id(), &poison)));
+            let caveat = rescue_caveat(replica.group()).filter(|_| may_rescue);
+            let read = if caveat.is_some() { LOCAL } else { Read::Linearizable };
+            header.caveats.extend(caveat);
             let state = replica.inspect(read, |machine| (machine.applied(), machine.store().clone()));
             groups.push(state.await?);
         }

@@ -58,6 +58,10 @@ kinds! {
     Quarantined = "quarantined", Critical;
     /// The replica has halted.
     Halted = "halted", Critical;
+    /// Files of the node have vanished, so the replica does not vote. For the whole node: a small file cannot be written.
+    DirectoryLost = "directory_lost", Critical;
+    /// The node runs on a copy of its files, so the replica waits for the other voters.
+    Copied = "copied", Warning;
     /// The state machine is paused before a command.
     Paused = "paused", Critical;
     /// A command makes `apply` fail, and can be skipped.
@@ -138,8 +142,6 @@ kinds! {
     ArchiveFails = "archive_fails", Warning;
     /// The archive has got a gap within the last hour.
     ArchiveGap = "archive_gap", Warning;
-    /// Files of the data directory have vanished, or cannot be written.
-    DirectoryLost = "directory_lost", Critical;
     /// The log, a state, a snapshot or the list of skipped commands could not be read at a restart.
     FilesUnreadable = "files_unreadable", Critical;
     /// A disk or the memory is so full that commands that add data are refused, or soon will be.

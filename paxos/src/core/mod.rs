@@ -52,6 +52,7 @@
 //! | liveness of the other nodes | `nodes` |
 //! | the last handover, voters that have failed recently, the answer to a survey | `placement` |
 //! | evidence of rollbacks and forks, and the peers that it excludes | `evidence` |
+//! | whether the replica's files are lost or a copy | `abstention` |
 //! | pending requests of local clients | `requests` |
 //! | current leader and election timer | `follower` |
 //! | applied index and duplicate detection | `apply` |
@@ -80,6 +81,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod abstention;
 mod acceptor;
 mod addresses;
 mod alarm;
@@ -142,6 +144,7 @@ pub(crate) use self::evidence::Evidence;
 #[cfg(feature = "testing")]
 pub use self::exploration::Timer;
 use self::{
+    abstention::Abstention,
     addresses::Addresses,
     apply::Applying,
     catch_up::CatchUp,
@@ -230,6 +233,7 @@ struct Base {
     nodes: Nodes,
     placement: Placement,
     observer: Observer,
+    abstention: Abstention,
     hints: MembershipHints,
     addresses: Addresses,
     introductions: Introductions,
@@ -490,6 +494,7 @@ impl Base {
             nodes: Nodes::default(),
             placement: Placement::default(),
             observer: Observer::new(log.members()),
+            abstention: Abstention::default(),
             hints: MembershipHints::default(),
             addresses: Addresses::default(),
             introductions: Introductions::default(),
@@ -555,7 +560,7 @@ impl Base {
     }
 
     fn send_all(&mut self, to: Receivers, message: Message) {
-        if !to.is_empty() {
+        if !to.is_empty() && self.abstention.passes(&message) {
             self.outputs.push_back(Output::Send { to, message });
         }
     }

@@ -74,6 +74,11 @@ impl Replica {
                 self.transition(Transition::Follow(None));
                 self.base.sit_out_election();
             }
+            Transition::PreVote if self.base.abstention.is_on() => {
+                self.transition(Transition::StepDown);
+                self.base.introduce_to_voters();
+                self.base.ask_unanswered(|_| true);
+            }
             Transition::PreVote => {
                 self.transition(Transition::StepDown);
                 self.base.expire_hints();

@@ -16,7 +16,7 @@ impl Replica {
     pub(super) fn receive(&mut self, sender: AcceptorId, message: Message) {
         let from = sender.0;
         let base = &mut self.base;
-        if from == base.identity.node {
+        if from == base.identity.node || !base.abstention.passes(&message) {
             return;
         }
         base.addresses.note_message(from, &message);

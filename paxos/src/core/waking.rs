@@ -56,6 +56,7 @@ impl Replica {
     /// wakes to send it the membership.
     pub(super) fn on_connected(&mut self, peer: NodeId) {
         self.base.send_evidence(peer);
+        self.base.ask_unanswered(|voter| voter == peer);
         self.base.introductions.on_connected(peer);
         self.base.serving.suspect_loss(peer);
         if planted::is(Bug::UnheardPeerIsExcused) {

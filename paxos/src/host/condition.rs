@@ -32,6 +32,12 @@ pub enum Condition {
     },
     /// It votes, but its state is outvoted or damaged, and awaits a repair or an operator.
     Withheld,
+    /// Its files are a copy, which may lack earlier votes. It votes once every other voter has answered, or after
+    /// [`trust_copy`](crate::node::trust_copy).
+    Copied,
+    /// Its files have been deleted, unmounted or replaced. It does not vote until they are back, and its state in memory
+    /// may be the last copy.
+    FilesLost,
     /// It has failed or was stopped, and no longer votes.
     Halted {
         /// It would halt again after a restart, as it does if its program is too old for the log.
@@ -62,6 +68,8 @@ impl Condition {
             | Self::Disputed
             | Self::Standby { .. }
             | Self::Withheld
+            | Self::Copied
+            | Self::FilesLost
             | Self::Halted { .. }
             | Self::Quarantined => false,
         }
@@ -87,6 +95,29 @@ impl Condition {
         !matches!(self, Self::Halted { .. } | Self::Quarantined)
     }
 
+    /// Whether the replica can be part of a quorum.
+    pub const fn votes(self) -> bool {
+        self.is_running() && !matches!(self, Self::Copied | Self::FilesLost)
+    }
+
+    /// Whether a backup may take the state as it is, if no replica serves. This condition can last, and on all of them.
+    pub const fn allows_rescue(self) -> bool {
+        matches!(
+            self,
+            Self::Paused
+                | Self::Unverified
+                | Self::Disputed
+                | Self::Withheld
+                | Self::Copied
+                | Self::FilesLost
+        )
+    }
+
+    /// Whether a restart would lose the state. A supervisor must then spare the process, whatever its other replicas need.
+    pub const fn forbids_restart(self) -> bool {
+        matches!(self, Self::FilesLost)
+    }
+
     /// Whether a supervisor should restart the process. In any other condition, that would only hinder the operator.
     pub const fn needs_restart(self) -> bool {
         matches!(self, Self::Halted { awaits_operator: false })
@@ -103,6 +134,8 @@ impl Condition {
             | Self::Withheld => None,
             Self::Waiting => Some("check the disk and the file locks of"),
             Self::Paused => Some("skip the command that has paused"),
+            Self::Copied => Some("end the wait of the copied"),
+            Self::FilesLost => Some("put back the files of"),
             Self::Halted { .. } => Some("fix what has halted"),
             Self::Quarantined => Some("end the quarantine of"),
         }
@@ -118,15 +151,17 @@ mod tests {
     #[test]
     fn admission_leadership_the_probes_the_watchdog_and_the_advice_follow_from_the_condition() {
         let table = [
-            (Serving, "stale bounded latest leads ready running", None),
-            (Unconfirmed, "stale bounded latest leads running", None),
-            (Waiting, "stale bounded running", Some("check the disk and the file locks of")),
-            (Paused, "stale running", Some("skip the command that has paused")),
-            (Unverified, "running", None),
-            (Disputed, "running", None),
-            (Standby { awaits_upgrade: true }, "ready running", None),
-            (Standby { awaits_upgrade: false }, "running", None),
-            (Withheld, "running", None),
+            (Serving, "stale bounded latest leads ready running votes", None),
+            (Unconfirmed, "stale bounded latest leads running votes", None),
+            (Waiting, "stale bounded running votes", Some("check the disk and the file locks of")),
+            (Paused, "stale running votes rescue", Some("skip the command that has paused")),
+            (Unverified, "running votes rescue", None),
+            (Disputed, "running votes rescue", None),
+            (Standby { awaits_upgrade: true }, "ready running votes", None),
+            (Standby { awaits_upgrade: false }, "running votes", None),
+            (Withheld, "running votes rescue", None),
+            (Copied, "running rescue", Some("end the wait of the copied")),
+            (FilesLost, "running rescue spare", Some("put back the files of")),
             (Halted { awaits_operator: false }, "restart", Some("fix what has halted")),
             (Halted { awaits_operator: true }, "", Some("fix what has halted")),
             (Quarantined, "", Some("end the quarantine of")),
@@ -139,6 +174,9 @@ mod tests {
                 ("leads", condition.may_lead()),
                 ("ready", condition.may_be_ready()),
                 ("running", condition.is_running()),
+                ("votes", condition.votes()),
+                ("rescue", condition.allows_rescue()),
+                ("spare", condition.forbids_restart()),
                 ("restart", condition.needs_restart()),
             ];
             let holding: Vec<_> = columns.iter().filter(|(_, holds)| *holds).map(|(name, _)| *name).collect();

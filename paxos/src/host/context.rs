@@ -89,10 +89,10 @@ pub(super) struct GroupView {
 }
 
 impl GroupView {
-    /// Whether clients may see the state.
+    /// Whether clients may see the state, once the node has its own files.
     #[inline]
     pub(super) fn is_visible(&self) -> bool {
-        self.health.condition().admits(Need::Any)
+        self.health.condition_of_state().admits(Need::Any)
     }
 
     /// Whether the state takes part in comparisons.
@@ -127,6 +127,14 @@ impl GroupView {
                 UnavailableCause::Withheld,
                 "this replica withholds its state until it is repaired, or 'member adopt' replaces it; use another node"
                     .into(),
+            ),
+            Condition::Copied => (
+                UnavailableCause::Waiting,
+                "this node runs on copied files, and waits for the other voters or 'member trust'; use another node".into(),
+            ),
+            Condition::FilesLost => (
+                UnavailableCause::Waiting,
+                "this node has lost its files; use another node, or save a backup before you stop it".into(),
             ),
             Condition::Paused => (UnavailableCause::Paused, reason(Cause::Paused)),
             _ => (UnavailableCause::Stopped, reason(Cause::Ended)),

@@ -20,6 +20,7 @@ use super::{
     job::{ChunkRequest, Done},
     machine::Machine,
     offload::Offload,
+    own_files::{self, CopyWait},
     poison::Guard,
     query::{Query, Read},
     reads::Reads,
@@ -45,7 +46,7 @@ use crate::{
     wire::audit::{AuditMessage, Extension},
 };
 
-/// A replica on standby holds a request for at most this long.
+/// A replica on standby, or on copied files, holds a request for at most this long.
 const MAX_HOLD: Duration = Duration::from_secs(5);
 
 /// The recovered state from which a host is created.
@@ -65,6 +66,8 @@ pub(crate) struct Setup<'a> {
     pub(crate) guard: Arc<Guard>,
     pub(crate) evidence: EvidenceStore,
     pub(crate) repair: RepairRecord,
+    /// Set if the files are an unconfirmed copy: the file that an operator deletes to let them vote.
+    pub(crate) copied: Option<String>,
 }
 
 /// One group on one node; see the [contract](super#contract). `C` is the [`Caller`](super::Caller) of a
@@ -77,7 +80,7 @@ pub(crate) struct Host<C> {
     refused: BTreeSet<NodeId>,
     /// The last slot that the machine gets, after [`Event::StopApplying`].
     final_slot: Option<Slot>,
-    /// The requests that wait for a takeover, each until some time.
+    /// The requests that wait for a takeover or for the answers to a copy, each until some time.
     held: Vec<(Time, C, Request)>,
 }
 
@@ -89,6 +92,7 @@ struct Parts {
     repair: Repair,
     standby: Standby,
     evidence: EvidenceStore,
+    copy: Option<CopyWait>,
     unconfirmed: Unconfirmed,
     incidents: Incidents,
     /// `None` if the group records no storage ids, and therefore no identity.
@@ -110,6 +114,7 @@ impl<C> Host<C> {
             guard,
             mut evidence,
             repair,
+            copied,
         } = setup;
         let health = Arc::clone(&guard.health);
         let metrics = Arc::clone(&health.metrics);
@@ -192,6 +197,7 @@ impl<C> Host<C> {
             repair,
             standby: Standby::default(),
             evidence,
+            copy: copied.map(|wait_file| CopyWait::begin(&mut replica, wait_file)),
             unconfirmed,
             incidents: Incidents::default(),
             screen,
@@ -286,6 +292,7 @@ impl<C> Host<C> {
                 cx.step(Input::Loaded { from, entries: loaded.entries });
             }
             Event::Damaged(loaded) => repair(cx, &loaded),
+            Event::SnapshotLost(_) if cx.group.health.has(Cause::FilesLost) => {}
             Event::SnapshotLost(upto) => parts.snapshots.replace(cx, upto),
             Event::Done(done) => parts.finish_job(cx, done)?,
             Event::Connected(peer) => {
@@ -324,6 +331,8 @@ impl<C> Host<C> {
                 cx.step(Input::HoldApply(true));
                 self.final_slot = Some(cx.replica.status(now).applied);
             }
+            Event::FilesLost(loss) => own_files::set_lost(cx, loss),
+            Event::TrustCopy => parts.copy.take().into_iter().for_each(|copy| copy.end(cx)),
             Event::Resume => parts.applying.resume(cx),
             Event::AppliedSkipped(Skip { slot, command }) => {
                 log!(
@@ -355,7 +364,9 @@ impl<C> Host<C> {
         if let Some(refusal) = refusal(cx, &request) {
             let until = held_until
                 .unwrap_or_else(|| request.deadline().into_iter().fold(now.plus(MAX_HOLD), Time::min));
-            if now < until && cx.machine.interpreter().is_some() && self.parts.standby.holds_requests() {
+            let awaits_takeover = cx.machine.interpreter().is_some() && self.parts.standby.holds_requests();
+            // Peers that are up answer a copy at once.
+            if now < until && (awaits_takeover || self.parts.copy.is_some()) {
                 return self.held.push((until, caller, request));
             }
             return cx.io.answer(caller, refusal);
@@ -376,6 +387,10 @@ impl<C> Host<C> {
                 let token = cx.waiting.add(Waiter::of(caller), None);
                 cx.step(Input::TransferLeadership { token, to });
             }
+            // Another node's directory may be at the same path.
+            Request::SaveSnapshot if let Some(why) = cx.group.health.reason(Cause::FilesLost) => {
+                cx.io.answer(caller, Answer::Saved(Err(SnapshotError::Stopped(why))));
+            }
             Request::SaveSnapshot => {
                 let token = cx.waiting.add(Waiter::of(caller), None);
                 self.parts.snapshots.want(cx, token, self.final_slot.unwrap_or_default());
@@ -395,7 +410,7 @@ impl<C> Host<C> {
 
     /// Answers a read between two cycles, if it has nothing to wait for.
     pub(crate) fn try_read(&mut self, read: Read, query: &Bytes, clock: impl Fn() -> Time) -> Option<Bytes> {
-        if self.base.group.is_witness() {
+        if self.base.group.is_witness() || !self.base.group.health.condition().votes() {
             return None;
         }
         self.parts.reads.answer_directly(&self.base, read, query, clock)
@@ -406,9 +421,12 @@ impl<C> Host<C> {
         if self.base.machine.interpreter().is_some() {
             let Parts { standby, audit, repair, .. } = &mut self.parts;
             standby.poll(&mut self.base.context(now, io), audit, repair);
-            for (until, caller, request) in mem::take(&mut self.held) {
-                self.admit(now, io, caller, request, Some(until));
-            }
+        }
+        if let Some(copy) = self.parts.copy.take_if(|copy| !copy.poll(&self.base.context(now, io))) {
+            copy.end(&mut self.base.context(now, io));
+        }
+        for (until, caller, request) in mem::take(&mut self.held) {
+            self.admit(now, io, caller, request, Some(until));
         }
         let cx = &mut self.base.context(now, io);
         let parts = &mut self.parts;

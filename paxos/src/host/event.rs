@@ -75,6 +75,10 @@ pub(crate) enum Event {
     Dismiss,
     /// The node shuts down. The machine gets no further entries, so that a checkpoint covers all that it has applied.
     StopApplying,
+    /// Why the node has lost its files, or `None` once they are back.
+    FilesLost(Option<String>),
+    /// An operator lets the replica vote although its files are a copy.
+    TrustCopy,
     /// A paused state machine may be able to continue.
     Resume,
     /// The group has skipped a command that this replica has applied.

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Every condition, at the index that [`Health`] stores.
-const CONDITIONS: [Condition; 12] = [
+const CONDITIONS: [Condition; 14] = [
     Condition::Serving,
     Condition::Unconfirmed,
     Condition::Waiting,
@@ -29,6 +29,8 @@ const CONDITIONS: [Condition; 12] = [
     Condition::Standby { awaits_upgrade: true },
     Condition::Standby { awaits_upgrade: false },
     Condition::Withheld,
+    Condition::Copied,
+    Condition::FilesLost,
     Condition::Halted { awaits_operator: false },
     Condition::Halted { awaits_operator: true },
     Condition::Quarantined,
@@ -51,6 +53,10 @@ pub(crate) enum Cause {
     Standby,
     /// Set by [`repair`](super::repair).
     Withheld,
+    /// Set by [`own_files`](super::own_files).
+    Copied,
+    /// Likewise.
+    FilesLost,
     /// Set once, when the group ends.
     Ended,
 }
@@ -69,6 +75,8 @@ impl Cause {
             Condition::Disputed => Some(Self::Disputed),
             Condition::Standby { .. } => Some(Self::Standby),
             Condition::Withheld => Some(Self::Withheld),
+            Condition::Copied => Some(Self::Copied),
+            Condition::FilesLost => Some(Self::FilesLost),
             Condition::Serving | Condition::Halted { .. } | Condition::Quarantined => None,
         }
     }
@@ -85,6 +93,13 @@ impl Cause {
             )),
             Self::Standby => Some((AlarmKind::Standby, "is on standby:")),
             Self::Withheld => Some((AlarmKind::Withheld, "answers no clients, because")),
+            Self::Copied => {
+                Some((AlarmKind::Copied, "runs on copied files, which may be old, and does not vote until"))
+            }
+            Self::FilesLost => Some((
+                AlarmKind::DirectoryLost,
+                "does not vote, because the node could not restart from its files:",
+            )),
             Self::Unconfirmed | Self::Ended => None,
         }
     }
@@ -126,6 +141,16 @@ impl Health {
             0 => Condition::Serving,
             index => CONDITIONS.get(usize::from(index)).copied().unwrap_or(Condition::Quarantined),
         }
+    }
+
+    /// The condition apart from the files, whose causes say nothing about the state.
+    #[inline]
+    pub(crate) fn condition_of_state(&self) -> Condition {
+        let condition = self.condition();
+        if condition.votes() || !condition.is_running() {
+            return condition;
+        }
+        lock(&self.causes).range(..Cause::Copied).next_back().map_or(Condition::Serving, |(_, (it, _))| *it)
     }
 
     /// Whether `cause` applies, even if another one determines the condition.

@@ -145,6 +145,8 @@ pub(crate) enum Notice {
     Listed(NodeId, Listed),
     Repair(RepairStatus),
     Standby(StandbyStatus),
+    /// The replica's files are a copy, but need not wait again after a restart.
+    CopyConfirmed,
     /// Must be stored no later than the next write.
     Tombstone(Tombstone),
 }

@@ -31,6 +31,7 @@
 //! | the replacement of a wrong state | [`repair`] |
 //! | a change of the interpreter's version | [`standby`] |
 //! | the stored evidence of rolled-back disks | [`evidence`] |
+//! | the wait of a replica whose files are a copy | [`own_files`] |
 //! | the part of the initial state that the log has not confirmed | [`foreign`] |
 //! | which senders belong to the group | [`Screen`](crate::cluster::identity::Screen) |
 //!
@@ -66,6 +67,7 @@ mod job;
 mod machine;
 mod metadata;
 mod offload;
+mod own_files;
 pub(crate) mod poison;
 mod query;
 mod read_queue;

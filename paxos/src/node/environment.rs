@@ -10,8 +10,8 @@ use std::{
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
 use super::{
-    clock::Clock, config::Config, error::NodeError, exchange::Exchange, findings::Findings, halt::Halt,
-    liveness::Liveness, shared::Routes, storage, throttle::Throttle,
+    clock::Clock, config::Config, error::NodeError, exchange::Exchange, files::Files, findings::Findings,
+    halt::Halt, liveness::Liveness, shared::Routes, storage, throttle::Throttle,
 };
 use crate::{
     address_book::AddressBook,
@@ -49,6 +49,7 @@ pub(super) struct Environment {
     pub(super) routes: Arc<Routes>,
     pub(super) exchange: Exchange,
     pub(super) alarms: Arc<Alarms>,
+    pub(super) files: Arc<Files>,
     pub(super) findings: Findings,
     pub(super) halt: Halt,
 }

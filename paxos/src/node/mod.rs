@@ -45,6 +45,7 @@ mod error;
 mod event;
 mod exchange;
 mod executable;
+mod files;
 mod findings;
 mod gossip;
 mod group;
@@ -55,6 +56,7 @@ mod liveness;
 mod load;
 mod log_request;
 mod maintenance;
+mod origin;
 mod outbox;
 mod prometheus;
 mod relaying;
@@ -89,6 +91,7 @@ pub use self::{
     group::Group,
     liveness::{PeerEvent, PeerHealth},
     log_request::SubscribeError,
+    origin::trust_copy,
     request::Answers,
     running::Node,
     skipping::SkipError,

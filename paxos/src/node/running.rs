@@ -106,6 +106,24 @@ impl Node {
         self.environment.findings.describe()
     }
 
+    /// Makes this node vote only while the directory that is at `path` now, or any file, stays there; see
+    /// [`Condition::FilesLost`](super::Condition::FilesLost). Use it for a state machine on disk. The
+    /// node already does that for [its log](crate::Storage::paths) and [its snapshots](crate::SnapshotStore::directory).
+    /// Blocks.
+    ///
+    /// # Errors
+    ///
+    /// Nothing is at `path`.
+    pub fn require_path(&self, path: &std::path::Path) -> std::io::Result<()> {
+        self.environment.files.require(path.into())
+    }
+
+    /// Checks the [required paths](Self::require_path) now, and returns why one is lost. Write nothing to the node's
+    /// directory then, because another may have taken its place. Blocks.
+    pub fn lost_path(&self) -> Option<String> {
+        self.environment.files.check()
+    }
+
     /// The alarms that concern the whole node. Each [group](Group::alarms) has its own.
     pub fn alarms(&self) -> &Alarms {
         &self.environment.alarms

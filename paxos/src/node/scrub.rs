@@ -42,7 +42,8 @@ pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>
     loop {
         sleep_until(due).await;
         due = environment.clock.after(interval);
-        for group in environment.routes.all() {
+        // It would take lost files for damaged ones, and write others in their place.
+        for group in environment.routes.all().into_iter().take_while(|_| !environment.files.is_displaced()) {
             read_log(&environment, &metrics, &group).await;
             check_snapshot(&environment, &Group::without_driver(group.clone())).await;
             read_state(&environment, &metrics, &group).await;
@@ -58,6 +59,9 @@ pub(super) async fn watch_files(environment: Arc<Environment>) {
         let (reply, checked) = oneshot::channel();
         environment.storage.send(Job::CheckFiles(reply));
         let Ok(found) = checked.await else { return };
+        if environment.files.is_displaced() {
+            continue;
+        }
         *lock(&environment.findings.log) = found;
         let found = check_states(&environment).await;
         *lock(&environment.findings.state) = found;

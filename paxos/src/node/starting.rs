@@ -34,6 +34,7 @@ use super::{
     error::NodeError,
     event::Event,
     exchange::Exchange,
+    files::Files,
     findings::Findings,
     gossip,
     group::Group,
@@ -154,8 +155,11 @@ impl Node {
         let relaying = Arc::new(Relaying::new(transport));
         let transport: Arc<dyn Transport> = relaying.clone();
         let sender = Arc::downgrade(&transport);
+        let routes = Arc::new(Routes::default());
+        let files =
+            Arc::new(Files::new(routes.clone(), snapshots.as_deref().and_then(SnapshotStore::directory)));
         let (storage, mut recovered) =
-            storage::start(&config, storage, sender, metrics.clone(), halt.clone()).await?;
+            storage::start(&config, storage, sender, metrics.clone(), halt.clone(), files.clone()).await?;
         let mut identity = recovered.identity;
         if is_witness {
             identity.storage = identity.storage.to_witness();
@@ -164,7 +168,6 @@ impl Node {
             tracing::warn!(node = %identity.node, ?finding, "the store found an anomaly during recovery");
         }
         let clock = Clock { origin: Instant::now() };
-        let routes = Arc::new(Routes::default());
         let counted = Arc::clone(&routes);
         let count_fault = move || counted.all().iter().for_each(|group| group.metrics.alarms.increment());
         let alarms = Arc::new(Alarms::new(identity.node, None, count_fault));
@@ -235,6 +238,7 @@ impl Node {
             routes,
             exchange,
             alarms,
+            files,
             findings: Findings::default(),
             halt,
         });
@@ -242,6 +246,7 @@ impl Node {
             tokio::spawn(monitor),
             tokio::spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
             tokio::spawn(duplicates::watch(environment.clone())),
+            tokio::spawn(environment.files.clone().watch(environment.config.storage_thread)),
             tokio::spawn(gossip::run(environment.clone())),
             tokio::spawn(maintenance::avoid_leading(environment.clone())),
             tokio::spawn(skipping::serve(environment.clone(), skip_messages)),
@@ -486,6 +491,7 @@ impl Node {
             guard: guard.clone(),
             evidence,
             repair,
+            copied: self.environment.files.wait_file(group),
         };
         let host = Host::new(self.environment.clock.now(), setup)
             .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
@@ -742,6 +748,7 @@ impl Node {
         let driver = Driver::new(Arc::clone(&self.environment), group.clone(), host, subscribers, has_ended);
         let handle = Group(Opaque::new(group.clone()), worker.register(group.clone(), driver));
         self.environment.liveness.introduce(&group);
+        self.environment.files.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");
         lock(&self.groups).insert(id, Served { handle: handle.clone(), ended });
         handle

@@ -14,6 +14,7 @@ use std::{
     collections::VecDeque,
     convert::Infallible,
     format,
+    io::ErrorKind,
     pin::pin,
     string::{String, ToString},
     sync::{Arc, Mutex, Weak},
@@ -35,6 +36,7 @@ use self::{
 use super::{
     config::Config,
     event::Event,
+    files::{CHECK_INTERVAL, Files},
     halt::Halt,
     load::{Load, Range},
     outbox::Outbox,
@@ -61,6 +63,9 @@ const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
 
 /// How often [`Storage::reclaim`] is called without a trim, so that a store can shrink once writes have stopped.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The group id under which the node stores its [tombstones](super::tombstones).
+pub(super) const TOMBSTONES: GroupId = GroupId(0xffff_dead);
 
 /// One group's write, and the actions to take once it is durable.
 pub(super) struct Write {
@@ -145,6 +150,7 @@ pub(super) async fn start<S: Storage>(
     transport: Weak<dyn Transport>,
     metrics: Arc<NodeMetrics>,
     halt: Halt,
+    files: Arc<Files>,
 ) -> Result<(Handle, Recovered), StorageError> {
     let (jobs, receiver) = mpsc::unbounded_channel();
     let (opened, recovered) = oneshot::channel();
@@ -159,6 +165,7 @@ pub(super) async fn start<S: Storage>(
         slow_sync: config.slow_sync,
         metrics,
         halt,
+        files,
     };
     let thread = if config.storage_thread {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -195,6 +202,7 @@ struct Server<S> {
     slow_sync: Duration,
     metrics: Arc<NodeMetrics>,
     halt: Halt,
+    files: Arc<Files>,
 }
 
 /// Why the server stops.
@@ -215,19 +223,25 @@ impl From<StorageError> for Exit {
 impl<S: Storage> Server<S> {
     async fn run(mut self, opened: oneshot::Sender<Result<Recovered, StorageError>>) {
         let _watch = HaltOnPanic(self.halt.clone());
-        match self.storage.recover().await {
+        match self.open().await {
             Ok(recovered) => drop(opened.send(Ok(recovered))),
             Err(error) => {
+                self.files.release();
                 drop(self.storage);
                 let _ = opened.send(Err(error));
                 return;
             }
         }
-        let Err(end) = self.serve().await;
+        let Err(mut end) = self.serve().await;
+        if let Exit::Failed(error) = end {
+            end = self.outlast_loss(error).await;
+        }
+        let is_in_place = matches!(end, Exit::Closed(_)) && self.files.finish();
+        self.files.release();
         match end {
             Exit::Abandoned => {}
             Exit::Closed(reply) => {
-                let result = self.storage.close().await;
+                let result = if is_in_place { self.storage.close().await } else { Ok(()) };
                 // Drop the store before replying, since the caller may reopen it.
                 drop(self.storage);
                 let _ = reply.send(result);
@@ -238,12 +252,63 @@ impl<S: Storage> Server<S> {
         }
     }
 
+    async fn open(&mut self) -> Result<Recovered, StorageError> {
+        let recovered = self.storage.recover().await?;
+        let groups = recovered.groups.keys().copied().filter(|group| *group != TOMBSTONES).collect();
+        let opened = self.files.open(&self.storage.paths(), recovered.identity.storage, groups);
+        opened.map_err(|cause| StorageError::io("checking whether the log is a copy", cause))?;
+        Ok(recovered)
+    }
+
+    /// Postpones the halt while the files are lost, which is then the likely cause of `error`. A halt would drop the
+    /// states in memory, which may be the last copies.
+    async fn outlast_loss(&mut self, error: StorageError) -> Exit {
+        // A recursive deletion may not have reached any of the paths yet.
+        if matches!(&error, StorageError::Io { cause, .. } if cause.kind() == ErrorKind::NotFound) {
+            sleep(CHECK_INTERVAL).await;
+        }
+        self.files.check();
+        if self.files.is_lost() {
+            tracing::error!(%error, "the store failed without its files; the node halts when they are back");
+        }
+        while self.files.is_lost() {
+            let job = match self.waiting.pop_front() {
+                None => timeout(CHECK_INTERVAL, self.jobs.recv()).await,
+                job => Ok(job),
+            };
+            match job {
+                Ok(None) => return Exit::Abandoned,
+                Ok(Some(Job::Close(reply))) => {
+                    let _ = reply.send(Err(error));
+                    return Exit::Abandoned;
+                }
+                _ => {}
+            }
+        }
+        Exit::Failed(error)
+    }
+
+    /// The store may rewrite files, so it is not asked while others are at its path.
+    async fn check_files(&mut self) -> Result<Option<String>, StorageError> {
+        if let Some(why) = self.files.check() {
+            return Ok(Some(why));
+        }
+        let found = match self.storage.check_files().await {
+            Err(StorageError::Corrupt(why)) => Some(why),
+            checked => checked.map(|()| None)?,
+        };
+        // The paths are checked far more often, and so end their loss sooner.
+        self.files.set_incomplete(found.clone().filter(|_| self.files.check().is_none()));
+        Ok(found)
+    }
+
     async fn serve(&mut self) -> Result<Infallible, Exit> {
         let mut received = Vec::new();
         let mut merged = Merged::default();
         let mut reclaim_timer = pin!(sleep(RECLAIM_INTERVAL));
         loop {
             while self.may_reclaim
+                && !self.files.is_displaced()
                 && self.waiting.is_empty()
                 && self.jobs.is_empty()
                 && merged.writes.is_empty()
@@ -307,10 +372,8 @@ impl<S: Storage> Server<S> {
                     }
                     Job::Load(load) => self.answer(load).await?,
                     Job::Scrub(load) => scrub = Some(load),
-                    Job::CheckFiles(reply) => drop(reply.send(match self.storage.check_files().await {
-                        Err(StorageError::Corrupt(why)) => Some(why),
-                        checked => checked.map(|()| None)?,
-                    })),
+                    Job::CheckFiles(reply) => drop(reply.send(self.check_files().await?)),
+                    Job::Close(reply) if self.files.is_displaced() => return Err(Exit::Closed(reply)),
                     Job::Close(reply) => {
                         self.write(&mut merged).await?;
                         return Err(Exit::Closed(reply));
@@ -383,10 +446,13 @@ impl<S: Storage> Server<S> {
         Ok(())
     }
 
-    /// Writes a batch, retrying while the disk is full. Returns the duration of the successful write.
+    /// Writes a batch, retrying while the disk is full or the files are lost. Returns the duration of the successful write.
     async fn store(&mut self, mut batch: WriteBatch) -> Result<Duration, Exit> {
         let mut waits_since = None;
         loop {
+            while self.files.is_displaced() {
+                self.serve_reads(&batch, Instant::now() + CHECK_INTERVAL).await?;
+            }
             let began = Instant::now();
             match self.storage.write(batch).await {
                 Ok(()) => {
@@ -470,6 +536,7 @@ impl<S: Storage> Server<S> {
                 Done::Removed(reply) => {
                     // The state that these messages report has been deleted.
                     outbox.discard_unattributed();
+                    self.files.confirm(write.group);
                     let _ = reply.send(());
                 }
                 Done::Written(reply) => _ = reply.send(()),

@@ -11,7 +11,7 @@ use super::{
     environment::Environment,
     error::NodeError,
     load::Range,
-    storage::{Done, Job, Write},
+    storage::{Done, Job, TOMBSTONES, Write},
 };
 use crate::{
     core::Tombstone,
@@ -20,16 +20,14 @@ use crate::{
     types::{Ballot, Entry, EntryKind, GroupId, Slot, WriteOp},
 };
 
-const RESERVED: GroupId = GroupId(0xffff_dead);
-
 /// Removes the reserved group from `recovered`, and returns its occupied slots.
 pub(super) fn take_from(recovered: &mut Recovered) -> BTreeSet<Slot> {
-    let log = recovered.groups.remove(&RESERVED).unwrap_or_default();
+    let log = recovered.groups.remove(&TOMBSTONES).unwrap_or_default();
     log.index.into_keys().chain(log.damaged).collect()
 }
 
 pub(super) fn check_id(group: GroupId) -> Result<(), NodeError> {
-    if group == RESERVED {
+    if group == TOMBSTONES {
         return Err(NodeError::Configuration(format!(
             "the group id {group} is reserved; choose another one"
         )));
@@ -47,7 +45,7 @@ async fn read(environment: &Environment, group: GroupId) -> Result<Option<Tombst
     if !lock(&environment.tombstones).contains(&slot) {
         return Ok(Some(Tombstone::default()));
     }
-    let range = Range { group: RESERVED, first: slot, last: slot, max_bytes: usize::MAX };
+    let range = Range { group: TOMBSTONES, first: slot, last: slot, max_bytes: usize::MAX };
     let loaded = environment.storage.read(Job::Load, range).await.ok_or_else(|| environment.stopped())?;
     Ok(loaded.entries.first().and_then(|(_, stored)| ciborium::from_reader(&stored.entry.payload[..]).ok()))
 }
@@ -110,9 +108,9 @@ pub(super) fn write(
     let mut payload = Vec::new();
     ciborium::into_writer(tombstone, &mut payload).expect("plain fields can be encoded into memory");
     let entry = Entry { kind: EntryKind::Commands, payload: payload.into() };
-    let ops = vec![WriteOp::Accept { group: RESERVED, slot, ballot: Ballot::ZERO, entry }];
+    let ops = vec![WriteOp::Accept { group: TOMBSTONES, slot, ballot: Ballot::ZERO, entry }];
     let (done, written) = oneshot::channel();
     lock(&environment.tombstones).insert(slot);
-    environment.storage.send(Job::Write(vec![Write::new(RESERVED, ops, true, Done::Written(done))]));
+    environment.storage.send(Job::Write(vec![Write::new(TOMBSTONES, ops, true, Done::Written(done))]));
     written
 }

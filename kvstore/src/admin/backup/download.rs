@@ -1,8 +1,8 @@
 //! Downloads a backup of a running cluster.
 
-use std::{io::Write, time::Duration};
+use std::{collections::BTreeSet, io::Write, time::Duration};
 
-use paxos_server::{Exit, Failure, terminal::with_progress};
+use paxos_server::{Exit, Failure, backup::rescuers, terminal::with_progress};
 
 use super::{
     chunks::{begin_part, cannot_write, next_chunk},
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     admin::protocol::fetch_report,
     backup::{Header, IS_SHARDED},
-    net::{CallError, Client, ErrorCode, explain, redact},
+    net::{CallError, Client, ErrorCode, explain, redact, with_host},
     program::Result,
 };
 
@@ -48,15 +48,31 @@ async fn begin(endpoints: &[String], timeout: Duration) -> Result<Begun<'_>> {
         }
         failures.push(format!("{}: {}", redact(endpoint), explain(&error)));
     }
-    // The state before a poison command is the last resort, because some node may have got past it.
-    for endpoint in endpoints {
-        let status = fetch_report(endpoint, None, timeout).await;
-        if status.is_ok_and(|status| status.report.groups.iter().any(|group| group.halted))
-            && let Ok((header, client)) = begin_part(endpoint, "RESCUE", &[], timeout).await
-        {
-            return Ok(Begun::Whole(header, Box::new(client)));
-        }
+    if let Some((header, client)) = begin_last_resort(endpoints, timeout).await {
+        return Ok(Begun::Whole(header, Box::new(client)));
     }
     let advice = "if a majority is permanently lost, run: kvstore backup save FILE --data-dir DIR";
     Err(Failure::new(exit, format!("no endpoint can provide a backup ({}); {advice}", failures.join("; "))))
+}
+
+/// If some of the `endpoints` do not serve, asks the other members, and then takes the state of one of the former as it is.
+async fn begin_last_resort(endpoints: &[String], timeout: Duration) -> Option<(Header, Client)> {
+    let mut reports = Vec::new();
+    for endpoint in endpoints {
+        reports.extend(fetch_report(endpoint, None, timeout).await.map(|full| (endpoint, full)));
+    }
+    let rescuers = rescuers(reports.iter().map(|(endpoint, full)| (*endpoint, full)), None);
+    let known = rescuers.first()?;
+    let members = reports.iter().flat_map(|(_, full)| &full.report.groups).flat_map(|group| &group.members);
+    let others = members
+        .filter(|it| it.alive == Some(true) && reports.iter().all(|(_, full)| full.report.node_id != it.id));
+    let others: BTreeSet<_> =
+        others.filter_map(|member| Some(with_host(known, member.resp.as_ref()?))).collect();
+    let attempts = others.iter().map(|it| (it, "BEGIN")).chain(rescuers.iter().map(|it| (it, "RESCUE")));
+    for (endpoint, how) in attempts.collect::<Vec<_>>() {
+        if let Ok(begun) = begin_part(endpoint, how, &[], timeout).await {
+            return Some(begun);
+        }
+    }
+    None
 }

@@ -94,7 +94,7 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
                     continue 'attempts;
                 }
             };
-            // By then, each voter of a group that has a poison command has been tried.
+            // By then, each voter of a group that no replica serves has been tried.
             let how = if attempt < ATTEMPTS - 2 { "BEGIN" } else { "RESCUE" };
             match begin_part(&endpoint, how, &groups, timeout).await {
                 Ok(part) => parts.push(part),
@@ -111,10 +111,13 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
     Err(Failure::new(Exit::NoQuorum, format!("some groups cannot be backed up ({why}); {advice}")))
 }
 
-/// Each node with its groups. The `seed` is in front, with the first group. Nodes that have `failed` are a last resort.
+/// Each node with its groups. That of the first group is in front, and is usually the `seed`. Nodes that have
+/// `failed` are a last resort.
 fn assign(placement: &PlacementReport, seed: u64, failed: &BTreeSet<u64>) -> Vec<(u64, Vec<u32>)> {
-    let mut assigned = BTreeMap::from([(seed, vec![0])]);
     let is_down = |node: u64| placement.nodes.iter().any(|it| it.id == node && it.alive == Some(false));
+    let nodes = [seed].into_iter().chain(placement.nodes.iter().map(|node| node.id));
+    let first = nodes.min_by_key(|node| (is_down(*node), failed.contains(node))).unwrap_or(seed);
+    let mut assigned = BTreeMap::from([(first, vec![0])]);
     for group in &placement.groups {
         let load = |node: &u64| assigned.get(node).map_or(0, Vec::len);
         let best =
@@ -122,7 +125,7 @@ fn assign(placement: &PlacementReport, seed: u64, failed: &BTreeSet<u64>) -> Vec
         assigned.entry(best.copied().unwrap_or(seed)).or_default().push(group.group);
     }
     let mut assigned = Vec::from_iter(assigned);
-    assigned.sort_by_key(|(node, _)| *node != seed);
+    assigned.sort_by_key(|(node, _)| *node != first);
     assigned
 }
 

@@ -2,8 +2,8 @@
 //! such a voter can cause.
 //!
 //! A rolled-back voter has forgotten promises and votes. If it completes a quorum with voters that never had
-//! those entries, that quorum chooses other entries for the same slots, and the log forks. The disk itself
-//! shows no sign of this, so every replica keeps [`Evidence`]:
+//! those entries, that quorum chooses other entries for the same slots, and the log forks. Only a
+//! [file copy](super::abstention) shows a sign of this, so every replica keeps [`Evidence`]:
 //!
 //! - [`voters`]: what each voter has reported as durable. The leader learns this from heartbeat replies.
 //! - [`lineage`]: which leader first proposed each recent slot. It differs between the two sides of a fork.
@@ -170,9 +170,17 @@ impl Base {
     /// Sends the evidence to `peer`, if it is a member.
     pub(super) fn send_evidence(&mut self, peer: NodeId) {
         let Some(member) = self.log.members().member(peer) else { return };
+        self.send_encoded(peer, &Evidence { addressee: member.storage, ..self.evidence() });
+    }
+
+    /// Asks `peer` for its evidence. Every release answers evidence of an older membership with its own.
+    pub(super) fn request_evidence(&mut self, peer: NodeId) {
+        self.send_encoded(peer, &Evidence::default());
+    }
+
+    fn send_encoded(&mut self, peer: NodeId, evidence: &Evidence) {
         let mut encoded = Vec::new();
-        ciborium::into_writer(&Evidence { addressee: member.storage, ..self.evidence() }, &mut encoded)
-            .expect("plain fields can be encoded into memory");
+        ciborium::into_writer(evidence, &mut encoded).expect("plain fields can be encoded into memory");
         self.send(peer, Extension::Evidence.message(vec![encoded.into()]));
     }
 
@@ -297,6 +305,7 @@ impl Replica {
         if let Some(lost) = base.own_loss(&voters) {
             return self.transition(Transition::Quarantine(Quarantine::RolledBack { slot: lost.slot }));
         }
+        base.abstention.note_answer(sender, voters.version());
         if base.leader().is_some_and(|leader| leader.node == sender.0) {
             base.observer.evidence.lineage.fill_gaps(&lineage, base.applying.applied());
         }

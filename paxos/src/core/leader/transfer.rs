@@ -142,6 +142,15 @@ impl Leader {
         }
     }
 
+    /// Prepares for stepping down without waiting for a successor. The heartbeat ends the followers' quiescence.
+    pub(crate) fn hand_over_at_once(&mut self, base: &mut Base) {
+        self.wake(base);
+        self.heartbeat(base);
+        if let Some(to) = self.best_successor(base).filter(|_| !self.reconfiguration.bars_proposals()) {
+            self.send_take_over(base, to, HandoverReason::Retired);
+        }
+    }
+
     pub(super) fn send_take_over(&mut self, base: &mut Base, to: NodeId, reason: HandoverReason) {
         self.transfer.is_released = true;
         let ballot = self.ballot;

@@ -232,6 +232,7 @@ impl Io for Effects<'_> {
             Notice::Departed { node, address } => {
                 environment.update_peers(|book| book.note_departed(node, address));
             }
+            Notice::CopyConfirmed => environment.files.confirm(shared.id),
             Notice::Tombstone(tombstone) => drop(tombstones::write(environment, shared.id, &tombstone)),
             Notice::Listed(node, listed) => _ = shared.listed.get().map(|to| to.send((node, listed)).ok()),
             Notice::Standby(status) => *lock(&shared.standby) = status,

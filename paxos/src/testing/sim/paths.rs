@@ -54,7 +54,7 @@ paths! {
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
         AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying Inquire Adopt
-        Keep Dismiss MachineWaits
+        Keep Dismiss MachineWaits FilesLost TrustCopy
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
     Read { Linearizable Lease Bounded Stale }
@@ -70,7 +70,7 @@ paths! {
     Answer<'_> {
         Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Refused ReadersBusy Unknown
     }
-    Notice { Leader Membership Stranger Peers Departed Compared Tombstone Listed Repair Standby }
+    Notice { Leader Membership Stranger Peers Departed Compared Tombstone Listed Repair Standby CopyConfirmed }
 }
 
 /// Whether a search must reach this variant.

@@ -188,12 +188,13 @@ impl<'a> Voters<'a> {
         let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
         let voters: Vec<u64> = newest.members.iter().filter(|it| it.votes()).map(|it| it.id).collect();
         let is_witness = |node: u64| newest.members.iter().any(|it| it.id == node && it.is_witness());
+        let takes_part = |node, group: &GroupReport| !group.halted && condition(reports, node, group).votes();
         let mut down = Vec::new();
         let mut unreachable = Vec::new();
         for voter in &voters {
             let mut members = replicas.iter().flat_map(|(_, group)| &group.members);
             match replicas.iter().find(|(node, _)| node == voter) {
-                Some((_, group)) if !group.halted => {}
+                Some((_, group)) if takes_part(*voter, group) => {}
                 // The voter's client port did not answer, but its peers still get its heartbeats.
                 None if members.any(|member| member.id == *voter && member.alive == Some(true)) => {
                     unreachable.extend(Some(*voter).filter(|voter| !is_witness(*voter)));
@@ -202,10 +203,9 @@ impl<'a> Voters<'a> {
             }
         }
         // A voter without the data, or without a vote, cannot stand in for one that fails.
-        let is_behind = |group: &GroupReport| !group.in_sync && !group.halted;
         let behind: Vec<u64> = replicas
             .iter()
-            .filter(|(node, group)| voters.contains(node) && is_behind(group))
+            .filter(|(node, group)| voters.contains(node) && !group.in_sync && takes_part(*node, group))
             .map(|(node, _)| *node)
             .chain(
                 voters
@@ -269,6 +269,9 @@ impl<'a> Voters<'a> {
         let refusing: Vec<_> = unreachable.iter().copied().filter(|node| refusing.contains(node)).collect();
         if all == 0 {
             (Health::Warning, "the nodes know no voters yet: they are joining a cluster".into())
+        } else if up < needed && self.conditions.values().any(|it| it.forbids_restart()) {
+            let advice = format!("stop no node before '{program} backup save FILE' has succeeded");
+            (Health::Down, format!("{status}, {needed} are needed: {}; {advice}", self.remedy("or")))
         } else if up < needed {
             let advice = format!(
                 "or, if they are permanently lost, bootstrap a new cluster from a survivor: {program} backup save \

@@ -7,7 +7,7 @@ use paxos::{ClusterId, GroupId, NodeId, service::Handle, typed::Service};
 use paxos_transports::client;
 
 use super::{
-    client::{Client, exit_status, reports},
+    client::{Client, exit_status},
     failover::{Effect, with_failover},
     http::Http,
     membership::Goal,
@@ -20,7 +20,7 @@ use super::{
     skipping,
 };
 use crate::{
-    backup::{file::BackupHeader, stream},
+    backup::{file::BackupHeader, rescuers, stream},
     failure::Failure,
     net::{Certificates, Secret},
     program::Program,
@@ -257,13 +257,30 @@ impl Admin {
         to: W,
     ) -> Result<(BackupHeader, W)> {
         let mut body = self.begin_backup("backup", endpoints, shard).await;
-        // The state before a poison command is the last resort, because some node may have got past it.
         if body.is_err()
-            && reports(&self.client().ask_cluster().await).flat_map(|it| &it.groups).any(|it| it.halted)
+            && let Some(begun) = self.begin_last_resort(endpoints, shard).await
         {
-            body = self.begin_backup("rescue", endpoints, shard).await;
+            body = begun;
         }
         stream::receive(body.map_err(|it| self.no_backup(&it))?, to).await.map_err(Failure::error)
+    }
+
+    /// If some of the `endpoints` do not serve, asks the other members that are ready, and then takes the state of
+    /// one of the former as it is.
+    async fn begin_last_resort(&self, endpoints: &[String], shard: Option<GroupId>) -> Option<Result<Body>> {
+        let answers = Client { endpoints: endpoints.to_vec(), ..self.client() }.ask_cluster().await;
+        let reports = answers.iter().filter_map(|(endpoint, full)| Some((endpoint, full.as_ref().ok()?)));
+        let (given, others): (Vec<_>, Vec<_>) =
+            reports.partition(|(endpoint, _)| endpoints.contains(endpoint));
+        let rescuers = Some(rescuers(given, shard.map(|shard| shard.0))).filter(|it| !it.is_empty())?;
+        let ready: Vec<_> =
+            others.into_iter().filter(|(_, full)| full.report.ready).map(|(it, _)| it.clone()).collect();
+        if !ready.is_empty()
+            && let Ok(body) = self.begin_backup("backup", &ready, shard).await
+        {
+            return Some(Ok(body));
+        }
+        Some(self.begin_backup("rescue", &rescuers, shard).await)
     }
 
     async fn begin_backup(&self, route: &str, endpoints: &[String], shard: Option<GroupId>) -> Result<Body> {

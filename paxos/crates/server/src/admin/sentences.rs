@@ -51,6 +51,15 @@ fn markers(program: Program, kind: AlarmKind, peer: Option<u64>) -> (String, Str
         AlarmKind::StateReplaced => {
             ("", format!("; check that nothing is missing, and run '{program} member dismiss ID'"))
         }
+        AlarmKind::Copied => (
+            "",
+            format!(
+                ". If they cannot answer and the copy is current, run '{program} member trust --data-dir DIR' on its machine"
+            ),
+        ),
+        AlarmKind::DirectoryLost => {
+            ("", ". Put them back, or save a backup before you stop the node, and then rebuild it".into())
+        }
         AlarmKind::NoMajority => ("group ", NO_MAJORITY.into()),
         AlarmKind::WitnessBehind => {
             return (format!("witness {} is behind", peer.unwrap_or_default()), String::new());

@@ -5,13 +5,17 @@
 
 pub(crate) mod file;
 mod format;
+mod rescue;
 mod salvage;
 pub(crate) mod stream;
 
 pub(crate) use self::format::NoBackups;
-#[doc(hidden)]
-pub use self::format::poison_caveat;
 pub(crate) use self::salvage::with_replaced_states;
+#[doc(hidden)]
+pub use self::{
+    format::poison_caveat,
+    rescue::{rescue_caveat, rescuers},
+};
 pub use self::{
     format::{BackupFormat, OpenMachine, Summary},
     salvage::{Directory, DirectoryError, Salvage, Salvaged},

@@ -1,13 +1,13 @@
 //! `member`: lists and changes the members of a cluster.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::{Args, Subcommand};
 
 use super::{
     divergence,
     options::{ClientOptions, GroupOptions, OutputFormat},
-    placement,
+    placement, trust,
 };
 use crate::{
     admin::{
@@ -42,6 +42,12 @@ pub(crate) enum MemberCommand {
         id: u64,
         #[command(flatten)]
         options: GroupOptions,
+    },
+    /// Let a node on a copied data directory vote without the other voters. An old copy can then lose writes
+    Trust {
+        /// The node's data directory, on this machine. The node may be running
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
     },
     /// Step cluster time forward to the clocks of most nodes. This cannot be undone, so check the clocks first
     StepTime(ClientOptions),
@@ -189,7 +195,7 @@ pub(crate) struct ChangeOptions {
 pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) -> Result {
     use MemberCommand::{
         Add, Adopt, Demote, Diff, Dismiss, Drain, List, Maintenance, Priority, Promote, Remove, Replace,
-        Shrink, StepTime, Update,
+        Shrink, StepTime, Trust, Update,
     };
     let client =
         |options: &ChangeOptions| Client { force: options.force, ..options.groups.client(protocol.clone()) };
@@ -206,6 +212,7 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
             return divergence::dismiss(&options.client(protocol), paxos::NodeId(*id), options.client.output)
                 .await;
         }
+        Trust { data_dir } => return trust::run(data_dir),
         StepTime(options) => return step_time(options, protocol).await,
         Drain { id, wait, cancel, catch_up, client: options } => {
             let client = options.client(protocol);

@@ -34,6 +34,7 @@ mod skip;
 mod status;
 mod subcommands;
 mod systemd;
+mod trust;
 
 pub use self::{
     command_line::CommandLine,

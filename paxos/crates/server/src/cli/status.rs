@@ -240,6 +240,8 @@ fn replica_row(node: &str, group: &GroupReport, condition: Condition) -> [String
     let role = match group.standing.as_str() {
         _ if condition == Condition::Quarantined => "quarantined",
         _ if condition == Condition::Paused => "paused",
+        _ if condition == Condition::Copied => "copied",
+        _ if condition == Condition::FilesLost => "files lost",
         _ if group.halted => "halted",
         "voter" if group.is_leader => "leader",
         "voter" => "follower",

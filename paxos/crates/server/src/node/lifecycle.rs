@@ -8,7 +8,7 @@ use std::{
 
 use axum::Router;
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture, ready, select_all};
-use paxos::{metrics::Exposition, node::Condition};
+use paxos::metrics::Exposition;
 use paxos_backends::Backend;
 use tokio::{sync::SetOnce, task::JoinSet, time::sleep};
 
@@ -365,7 +365,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
 
     /// Whether `/livez?restart` passes.
     pub(crate) fn feeds_watchdog(&self) -> bool {
-        self.instance.groups_that(Condition::needs_restart).is_empty()
+        !self.instance.needs_restart()
     }
 
     /// Waits until `/readyz` passes, or the node [fails](Self::failed).

@@ -65,6 +65,12 @@ impl Instance {
         self.groups_that(|condition| !condition.is_running())
     }
 
+    /// Whether a restart may help a replica, and would cost no other its last copy.
+    pub(super) fn needs_restart(&self) -> bool {
+        !self.groups_that(Condition::needs_restart).is_empty()
+            && self.groups_that(Condition::forbids_restart).is_empty()
+    }
+
     async fn metrics(&self) -> Response {
         let node = &*self.local.context;
         let mut to = Exposition::default();
@@ -220,8 +226,7 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
 async fn liveness(State(node): Node, RawQuery(query): RawQuery) -> (StatusCode, String) {
     let mut halted = node.halted();
     let runs_some = http::has_flag(query.as_deref(), "any") && halted.len() < node.running.groups().len();
-    let awaits_operator =
-        http::has_flag(query.as_deref(), "restart") && node.groups_that(Condition::needs_restart).is_empty();
+    let awaits_operator = http::has_flag(query.as_deref(), "restart") && !node.needs_restart();
     if runs_some || awaits_operator {
         halted.clear();
     }

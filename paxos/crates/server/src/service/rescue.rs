@@ -1,4 +1,4 @@
-//! The state before a poison command, for a backup.
+//! The state of a replica that does not serve, for a backup.
 
 use std::{
     io::{self, Write},
@@ -17,15 +17,18 @@ use super::state::Frozen;
 /// Opens a group's state machine on its own files. Blocks.
 pub(super) type Reopen = Arc<dyn Fn(GroupId) -> io::Result<Box<dyn StateMachine>> + Send + Sync>;
 
+pub(super) async fn freeze_as_it_is(group: &Group) -> Result<Frozen> {
+    group
+        .inspect_any(|machine| {
+            Ok((machine.applied(), machine.snapshot().map_err(paxos::MachineError::unmarked)?))
+        })
+        .await?
+}
+
+/// The state before a poison command.
 pub(super) async fn freeze(group: &Group, poison: &Poison, reopen: &Reopen) -> Result<Frozen> {
     match poison.state {
-        PoisonState::Paused => {
-            group
-                .inspect_any(|machine| {
-                    Ok((machine.applied(), machine.snapshot().map_err(paxos::MachineError::unmarked)?))
-                })
-                .await?
-        }
+        PoisonState::Paused => freeze_as_it_is(group).await,
         // The node has dropped its machine, so this does what a restart would.
         PoisonState::Failed => {
             let group = group.clone();

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     admin::{FullReport, LocalNode, View},
-    backup::{file::BackupHeader, poison_caveat, stream},
+    backup::{file::BackupHeader, poison_caveat, rescue_caveat, stream},
     failure::Result,
     http_error::HttpError,
     net::{CERTIFICATE_METRICS, Certificates},
@@ -224,7 +224,7 @@ async fn operate(
     service.select(query.as_deref())?.operate(&operation).await
 }
 
-/// With `may_rescue`, a replica that is stuck at a poison command sends its state before that.
+/// With `may_rescue`, a replica that does not serve sends the state that it has, or had before a poison command.
 async fn save_backup(
     service: Arc<RunningService>,
     query: Option<String>,
@@ -238,7 +238,9 @@ async fn save_backup(
     let permit = Arc::clone(&service.backups).try_acquire_owned();
     let permit = permit.map_err(|_| unavailable("another backup is running"))?;
     let poison = replica.group().poison().borrow().clone().filter(|_| may_rescue);
+    let caveat = rescue_caveat(replica.group()).filter(|_| may_rescue);
     let (slot, state) = match &poison {
+        _ if caveat.is_some() => rescue::freeze_as_it_is(replica.group()).await.map_err(unavailable)?,
         Some(poison) => {
             rescue::freeze(replica.group(), poison, &service.reopen).await.map_err(unavailable)?
         }
@@ -247,7 +249,7 @@ async fn save_backup(
     let group = replica.group().id();
     let mut header =
         BackupHeader::new(node.program, node.cluster.clone(), node.owner.node, service.groups, group, slot);
-    header.caveats.extend(poison.map(|poison| poison_caveat(group, &poison)));
+    header.caveats.extend(caveat.or_else(|| poison.map(|poison| poison_caveat(group, &poison))));
     if replica.group().metrics().digest_mismatches.get() > 0 {
         header.caveats.push(format!(
             "the replicas of group {group} differ, and this is the state of node {}",

@@ -6,6 +6,7 @@ mod calm;
 mod cut_link;
 mod divergence;
 pub(super) mod liveness;
+mod own_files;
 mod placement;
 pub(super) mod poison;
 mod recovery;
@@ -99,12 +100,18 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
     cut_link::serve_through_relay(sim)?;
     if has_witness {
         // These runs omit the long phases below, which leaves time for this one.
-        return calm::converge(sim).and_then(|()| bounded_reads::read_during_catch_up(sim));
+        calm::converge(sim)?;
+        bounded_reads::read_during_catch_up(sim)?;
+        return own_files::lose_or_move(sim);
     }
     permanent_faults(sim)?;
     finale(sim)?;
     calm::converge(sim)?;
-    restored_image::restore(sim)
+    if sim.cluster.world.has(Fault::Alteration) {
+        restored_image::restore(sim)
+    } else {
+        own_files::lose_or_move(sim)
+    }
 }
 
 fn storm(sim: &mut Simulation<'_>) -> Check {

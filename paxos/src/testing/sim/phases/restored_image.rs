@@ -2,8 +2,9 @@
 //! the leader and every other holder of the latest writes.
 //!
 //! Each member has either been present while the victim outgrew its image, and so has evidence, or has been
-//! absent since before the image. A loss is *excused* only if no member with evidence is present and the
-//! victim completes a quorum of those without. Then the oracles are switched off, and the members that hold the
+//! absent since before the image. A loss is *excused* only if the image is no file copy, no member with
+//! evidence is present, and the victim completes a quorum of those without.
+//! Then the oracles are switched off, and the members that hold the
 //! lost writes must be quarantined with their state intact when they return. In every other case the oracles
 //! stay on, and the victim alone must be quarantined.
 //!
@@ -15,7 +16,6 @@ use crate::{
     testing::sim::{
         cluster::{Cluster, Node, group_id, index_of},
         coverage::MachineEvent,
-        faults::Fault,
         oracle::{Check, Violation, ensure},
         simulation::Simulation,
     },
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// An image holds all groups of a node, but the cases are told apart for only one.
-const GROUP: usize = 0;
+pub(super) const GROUP: usize = 0;
 
 pub(super) fn restore(sim: &mut Simulation<'_>) -> Check {
     let cluster = &mut sim.cluster;
@@ -33,7 +33,7 @@ pub(super) fn restore(sim: &mut Simulation<'_>) -> Check {
         && cluster.nodes[victim].hardware.store.is_none()
         && cluster.membership(GROUP).voters().count() > 1
         && votes(cluster, victim);
-    if !is_possible || !cluster.world.has(Fault::Alteration) {
+    if !is_possible {
         return Ok(());
     }
     let mut present: Vec<usize> = members.into_iter().filter(|node| *node != victim).collect();
@@ -68,12 +68,19 @@ pub(super) fn restore(sim: &mut Simulation<'_>) -> Check {
     let observers: Vec<usize> =
         aware.iter().copied().filter(|_| sim.cluster.world.random.chance(300)).collect();
     let side = [&[victim], &unaware[..]].concat();
+    let is_file_copy = sim.cluster.world.random.chance(500);
+    sim.cluster.nodes[victim].hardware.is_copy.fill(is_file_copy);
     if !observers.is_empty() {
         meet(sim, &[&[victim], &observers[..]].concat())?;
-    } else if is_quorum(&sim.cluster, &side) {
+    } else if is_quorum(&sim.cluster, &side) && !is_file_copy {
         return fork(sim, &side, &aware);
     } else {
+        if is_quorum(&sim.cluster, &side) {
+            sim.cluster.world.coverage.record_machine(MachineEvent::OldCopyWaited);
+        }
         meet(sim, &side)?;
+        let leader = side.iter().find(|node| sim.cluster.nodes[**node].leads(GROUP));
+        ensure!(leader.is_none(), "rollback", "the node at index {leader:?} leads without the latest writes");
         meet(sim, &[&[victim], &aware[..]].concat())?;
     }
     only_victim_is_quarantined(&sim.cluster, victim)?;
@@ -122,12 +129,12 @@ fn fork(sim: &mut Simulation<'_>, side: &[usize], holders: &[usize]) -> Check {
     Ok(())
 }
 
-fn votes(cluster: &Cluster<'_>, node: usize) -> bool {
+pub(super) fn votes(cluster: &Cluster<'_>, node: usize) -> bool {
     let (id, storage) = cluster.nodes[node].hardware.acceptor();
     cluster.membership(GROUP).may_vote(id, storage)
 }
 
-fn is_quorum(cluster: &Cluster<'_>, nodes: &[usize]) -> bool {
+pub(super) fn is_quorum(cluster: &Cluster<'_>, nodes: &[usize]) -> bool {
     nodes.iter().filter(|node| votes(cluster, **node)).count() >= cluster.membership(GROUP).quorum()
 }
 
@@ -159,7 +166,7 @@ fn leave_while_a_quorum_remains(
 }
 
 /// Lets exactly these nodes run and reach each other for a while.
-fn meet(sim: &mut Simulation<'_>, nodes: &[usize]) -> Check {
+pub(super) fn meet(sim: &mut Simulation<'_>, nodes: &[usize]) -> Check {
     let cluster = &mut sim.cluster;
     cluster.network.heal_all();
     for node in 0..cluster.nodes.len() {
@@ -169,7 +176,7 @@ fn meet(sim: &mut Simulation<'_>, nodes: &[usize]) -> Check {
 }
 
 /// Has the group of `node` choose an entry, and waits until the evidence of that has spread.
-fn write(sim: &mut Simulation<'_>, node: usize) -> Check {
+pub(super) fn write(sim: &mut Simulation<'_>, node: usize) -> Check {
     let status = |cluster: &Cluster<'_>| cluster.nodes[node].status(GROUP).map(|it| (it.leader, it.chosen));
     for _ in 0..20 {
         let Some((Some(leader), before)) = status(&sim.cluster) else {

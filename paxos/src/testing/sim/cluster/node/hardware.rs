@@ -81,6 +81,8 @@ pub(crate) struct Hardware {
     /// No sync completes before this time.
     pub(crate) disk_hangs_until: u64,
     pub(crate) is_disk_full: bool,
+    /// For each group, whether the files are a copy that the other voters have yet to confirm.
+    pub(crate) is_copy: Vec<bool>,
     /// One per group.
     pub(crate) startup: Vec<Startup>,
     /// One per group. Each is durable before the removal that it records begins.
@@ -106,6 +108,7 @@ impl Hardware {
             is_disk_slow: false,
             disk_hangs_until: 0,
             is_disk_full: false,
+            is_copy: vec![false; world.plan.groups],
             startup: vec![
                 if index_of(id) < world.plan.nodes { Startup::Add } else { Startup::Join };
                 world.plan.groups

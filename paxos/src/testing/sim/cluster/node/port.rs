@@ -143,6 +143,7 @@ impl Io for Port<'_, '_, '_> {
             Notice::Membership(membership, ..) => cx.update_book(|book| book.put_in_force(group, membership)),
             Notice::Peers(membership) => cx.update_book(|book| book.hear_of(group, membership)),
             Notice::Departed { node, address } => cx.update_book(|book| book.note_departed(node, address)),
+            Notice::CopyConfirmed => cx.hardware.is_copy[cx.group.index] = false,
             Notice::Tombstone(tombstone) => cx.hardware.tombstones[cx.group.index] = tombstone,
             Notice::Compared(comparison) => {
                 self.check(|cx, _| Monitor::compared(cx, &comparison));

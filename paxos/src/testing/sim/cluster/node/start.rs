@@ -91,6 +91,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         guard: guard.clone(),
         evidence: EvidenceStore::open(metadata.clone()),
         repair: RepairRecord::open(metadata),
+        copied: cx.hardware.is_copy[cx.group.index].then(|| "copied".into()),
     };
     let host = Host::new(now, setup).map_err(|why| Violation::new("panic", why))?;
     let status = host.replica().status(now);
