@@ -17,10 +17,14 @@ use paxos::{
 use crate::{Backend, log::names::wrong_backend};
 
 /// Opens the store of `owner` in `directory`, creating the directory if necessary. A backend that is not
-/// [durable](Backend::is_durable) ignores the directory.
+/// [durable](Backend::is_durable) writes nothing there, but like any other it refuses another backend's directory.
 pub fn open(backend: Backend, directory: &Path, owner: Owner) -> Result<Box<dyn Storage>, StorageError> {
     match backend {
-        _ if !backend.is_durable() => (backend.plugin().open)(directory, owner),
+        _ if !backend.is_durable() => {
+            refuse_other_plugin(backend.name(), directory)?;
+            refuse_built_in(backend.name(), directory)?;
+            (backend.plugin().open)(directory, owner)
+        }
         Backend::Plugin(plugin) => open_plugin(plugin, directory, owner),
         _ => {
             refuse_other_plugin(backend.name(), directory)?;
@@ -42,10 +46,7 @@ fn open_plugin(
         TryLockError::Error(error) => failed(error),
     })?;
     refuse_other_plugin(plugin.name, parent)?;
-    if let Ok(identity) = fs::read_to_string(parent.join("identity")) {
-        let found = identity.lines().find_map(|line| line.strip_prefix("backend "));
-        return Err(wrong_backend(parent, found.unwrap_or("(unknown)"), plugin.name));
-    }
+    refuse_built_in(plugin.name, parent)?;
     let own = directory::of_plugin(parent, plugin.name);
     directory::create(&own).map_err(failed)?;
     Ok(Box::new(Locked {
@@ -53,6 +54,12 @@ fn open_plugin(
         directories: [parent.into(), own],
         lock: Some(lock),
     }))
+}
+
+fn refuse_built_in(name: &str, parent: &Path) -> Result<(), StorageError> {
+    let Ok(identity) = fs::read_to_string(parent.join("identity")) else { return Ok(()) };
+    let found = identity.lines().find_map(|line| line.strip_prefix("backend "));
+    Err(wrong_backend(parent, found.unwrap_or("(unknown)"), name))
 }
 
 fn refuse_other_plugin(name: &str, parent: &Path) -> Result<(), StorageError> {

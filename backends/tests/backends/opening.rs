@@ -54,6 +54,15 @@ fn opening_with_the_wrong_cluster_or_node_names_the_owner() {
 }
 
 #[test]
+fn memory_refuses_the_directory_of_a_durable_backend() {
+    for backend in DURABLE {
+        let directory = used(backend);
+        let error = refusal(Backend::Memory, directory.path(), OWNER).to_string();
+        assert!(error.contains(backend.name()) && error.contains("memory"), "{error}");
+    }
+}
+
+#[test]
 fn a_newer_format_is_rejected() {
     for backend in DURABLE {
         let directory = used(backend);

@@ -59,6 +59,12 @@ pub enum ConfigError {
  prefix = .1.feature_prefix
     )]
     MissingEngine(&'static str, Program),
+    #[error(
+        "this program has no durable storage engine; build it with: cargo build -p {0} --features {prefix}wal, or pass \
+         --storage memory to lose all data whenever the node stops",
+        prefix = .0.feature_prefix
+    )]
+    NoDurableEngine(Program),
     #[error("this program has two engines named {1} for {0}; rename the plug-in")]
     DuplicatePlugin(&'static str, &'static str),
     #[error("{0} is supported only by the TCP transport, but this program uses the transport {1}")]
@@ -126,6 +132,11 @@ pub enum StartError {
         "the data directory {0} was created with --storage {1}, not {2}; start with --storage {1}, or {CHANGE_BACKEND}"
     )]
     OtherBackend(PathBuf, String, &'static str),
+    #[error(
+        "the data directory {0} holds data, which --storage {1} would ignore; start with the --storage that it was \
+         created with, or choose another --data-dir"
+    )]
+    HiddenData(PathBuf, &'static str),
     #[error("{0}; choose a --data-dir that this user may write to")]
     StorageIo(StorageError),
     #[error(transparent)]

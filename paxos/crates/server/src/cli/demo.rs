@@ -29,6 +29,7 @@ use crate::{
         client::{Client, exit_status, reports},
     },
     config::storage_engine,
+    error::ConfigError,
     failure::{Exit, Failure, Result},
     terminal::{Signals, block_on, print, print_line, stop_blocking},
 };
@@ -119,12 +120,19 @@ pub(crate) fn run(options: DemoOptions, program: Box<dyn Demo>, protocol: Arc<dy
     block_on(supervise(options, program, protocol))
 }
 
-async fn supervise(options: DemoOptions, program: Box<dyn Demo>, protocol: Arc<dyn Protocol>) -> Result {
+async fn supervise(mut options: DemoOptions, program: Box<dyn Demo>, protocol: Arc<dyn Protocol>) -> Result {
     // The cluster must keep running even if nobody reads the output.
     stop_blocking();
     let mut signals = Signals::new()?;
     // Validate here: otherwise each node would report the error, and only in its own log.
-    storage_engine(protocol.program(), options.storage.as_deref())?;
+    let engine = match storage_engine(protocol.program(), options.storage.as_deref()) {
+        // The demo's data is temporary anyway.
+        Err(ConfigError::NoDurableEngine(program)) if options.data_dir.is_none() => {
+            storage_engine(program, Some("memory"))
+        }
+        engine => engine,
+    };
+    options.storage = Some(engine?.name().into());
     check_ports(&options)?;
     let mut temporary = None;
     let directory = if let Some(directory) = &options.data_dir {

@@ -79,7 +79,8 @@ impl NodeConfig {
         Self {
             id,
             data_dir: data_dir.into(),
-            storage: default_engine(Plugins::default()),
+            // `check` refuses an engine that is not built in, so a program with only `memory` has to ask for that.
+            storage: default_engine(Plugins::default()).unwrap_or(Backend::Wal),
             cluster: None,
             join: Vec::new(),
             archive: ArchiveConfig::default(),
@@ -237,9 +238,9 @@ impl NodeConfig {
     }
 }
 
-fn default_engine(plugins: Plugins) -> Backend {
-    let durable = Backend::available(plugins).find(|engine| engine.is_durable());
-    durable.or(Backend::available(plugins).next()).unwrap_or(Backend::Memory)
+/// An engine that loses its data is never a default.
+fn default_engine(plugins: Plugins) -> Option<Backend> {
+    Backend::available(plugins).find(|engine| engine.is_durable())
 }
 
 /// The program's storage engine called `name`, or the default one.
@@ -247,8 +248,10 @@ pub(crate) fn storage_engine(program: Program, name: Option<&str>) -> Result<Bac
     let plugins = program.plugins;
     let own = plugins.of::<StoragePlugin>().map(|plugin| plugin.name);
     check_distinct("--storage", Backend::ALL.map(Backend::name).into_iter().chain(own))?;
-    let engine = name.map_or(Ok(default_engine(plugins)), |name| Backend::named(name, plugins));
-    let engine = engine.map_err(ConfigError::UnknownEngine)?;
+    let engine = match name {
+        Some(name) => Backend::named(name, plugins).map_err(ConfigError::UnknownEngine)?,
+        None => default_engine(plugins).ok_or(ConfigError::NoDurableEngine(program))?,
+    };
     if engine.is_built_in() { Ok(engine) } else { Err(ConfigError::MissingEngine(engine.name(), program)) }
 }
 

@@ -111,7 +111,10 @@ pub(crate) fn clear(root: &Path, entries: impl IntoIterator<Item = PathBuf>) -> 
 /// from the library's parts, and is to be adopted.
 pub(super) fn inspect(setup: &Setup, layout: &Layout) -> Result<bool> {
     let root = &setup.config.data_dir;
-    if !setup.config.storage.is_durable() || is_being_rebuilt(root) {
+    if !setup.config.storage.is_durable() {
+        return check_unused(setup, layout).map(|()| false).map_err(Into::into);
+    }
+    if is_being_rebuilt(root) {
         return Ok(false);
     }
     let Some(manifest) = Manifest::read(setup.program, root)? else {
@@ -129,6 +132,21 @@ pub(super) fn inspect(setup: &Setup, layout: &Layout) -> Result<bool> {
         return Err(StartError::StaleManifest(Manifest::path(setup.program, root), why).into());
     }
     Ok(false)
+}
+
+/// A node without a durable log never reads the directory, so it would serve as if the data there were lost.
+fn check_unused(Setup { program, config, prober, .. }: &Setup, layout: &Layout) -> Result<(), StartError> {
+    let root = &config.data_dir;
+    let engine = config.storage.name();
+    if let Some(stored) = Manifest::read(*program, root)? {
+        return Err(StartError::OtherBackend(root.clone(), stored.storage, engine));
+    }
+    let has_log = prober.platform.has_log(&log_path(layout, root, false)) == Some(true);
+    if has_log || !data(layout, root).is_empty() {
+        Err(StartError::HiddenData(root.clone(), engine))
+    } else {
+        Ok(())
+    }
 }
 
 fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
