@@ -155,8 +155,9 @@ impl Manifest {
     pub(crate) fn initial_membership(&self) -> Option<Membership> {
         let voter = |(id, address): (&u64, &String)| Member::voter(NodeId(*id), address);
         match &self.backup {
-            None if !self.members.is_empty() => Some(Membership::new(self.members.iter().map(voter))),
-            Some(_) if self.is_first_member() => Some(Membership::new([voter((&self.node, &self.peer))])),
+            None if self.members.len() > 1 => Some(Membership::new(self.members.iter().map(voter))),
+            // Former peers know a sole member by the address that it advertises, which `--cluster` may predate.
+            _ if self.is_first_member() => Some(Membership::new([voter((&self.node, &self.peer))])),
             _ => None,
         }
     }

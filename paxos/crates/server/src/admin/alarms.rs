@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use paxos::{
-    Group, Member, Node, NodeId,
+    Group, Node, NodeId,
     alarm::{AlarmKind, Severity},
 };
 
@@ -16,7 +16,6 @@ pub(super) fn update(node: &NodeContext, local: &Context<'_>, obstacle: Option<S
     let alarms = consensus.alarms();
     alarms.set(AlarmKind::NoMajority, placement_report::lost_majority(local));
     alarms.set_for_peers(AlarmKind::DuplicateNode, duplicates(&consensus));
-    alarms.set_for_peers(AlarmKind::AbsentMember, absent_members(local));
     witnesses::update_alarms(&consensus);
     if let Some(certificates) = &node.certificates {
         let mut problems = certificates.typed_alarms();
@@ -42,7 +41,19 @@ pub(super) fn list(local: &Context<'_>) -> Vec<AlarmReport> {
         );
         alarms.extend(node.alarms().list());
     }
+    // All groups wait for the same nodes.
+    let mut absent = BTreeSet::new();
+    alarms.retain(|alarm| alarm.kind != AlarmKind::AbsentMember || absent.insert(alarm.peer));
     alarms.into_iter().map(AlarmReport::from).collect()
+}
+
+/// The nodes without which `groups` hold no first election, as a reason for not being ready.
+pub(super) fn awaited_members(groups: &[Group]) -> Option<String> {
+    let alarms = groups.iter().flat_map(|group| group.alarms().list());
+    let absent: BTreeSet<_> =
+        alarms.filter(|alarm| alarm.kind == AlarmKind::AbsentMember).filter_map(|alarm| alarm.peer).collect();
+    let nodes: Vec<_> = absent.iter().map(|node| format!("node {node}")).collect();
+    (!nodes.is_empty()).then(|| format!("it has no data yet, and waits for {}", nodes.join(" and ")))
 }
 
 fn duplicates(node: &Node) -> impl Iterator<Item = (NodeId, String)> {
@@ -54,26 +65,4 @@ fn duplicates(node: &Node) -> impl Iterator<Item = (NodeId, String)> {
         );
         (duplicate.node, text)
     })
-}
-
-fn absent_members(local: &Context<'_>) -> impl Iterator<Item = (NodeId, String)> {
-    local.groups.first().map(absent_initial_members).unwrap_or_default().into_iter().filter(|node| *node != local.id).map(|node| {
-        let text = format!(
-            "node {node} has not taken part since this cluster was bootstrapped. If it is new, start it. If the \
-             cluster had data and the other nodes have lost their disks, that data exists only on node {node} and \
-             writes now go to an empty cluster: stop these nodes and recover from node {node}"
-        );
-        (node, text)
-    })
-}
-
-/// The initial members whose disk IDs the leader has not recorded, although it has recorded the others'.
-fn absent_initial_members(replica: &Group) -> Vec<NodeId> {
-    let membership = replica.membership().borrow().clone();
-    if replica.leader().borrow().is_none() || membership.version < 2 {
-        return Vec::new();
-    }
-    // Members that were added later have a higher first round.
-    let is_absent = |voter: &&Member| voter.storage.is_none() && voter.first_round == 0;
-    membership.voting().filter(is_absent).map(|voter| voter.node).collect()
 }

@@ -225,6 +225,7 @@ impl LocalNode {
                 "the restored groups have not all been loaded and copied yet; see '{program} placement show'"
             ),
             Stage::Starting if has_halted() => "this node has halted during its startup".into(),
+            _ if let Some(why) = alarms::awaited_members(&view.groups()) => why,
             Stage::Starting => self.context.startup.stage().to_string(),
             Stage::Joining { unlinked: Some(node) } => {
                 format!("it has no link to node {node} yet, which may be down or know only its old address")
