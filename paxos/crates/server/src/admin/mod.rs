@@ -26,11 +26,14 @@ mod protocol;
 mod remote;
 mod report;
 mod request;
+mod rescuers;
 pub(crate) mod sentences;
 pub(crate) mod skipping;
 mod status;
 pub(crate) mod witnesses;
 
+#[doc(hidden)]
+pub use self::rescuers::rescuers;
 pub use self::{
     context::View,
     local::LocalNode,

@@ -17,10 +17,11 @@ use super::{
     protocol::Protocol as _,
     report::{FullReport, MemberReport, Report},
     request::Action,
+    rescuers::rescuers,
     skipping,
 };
 use crate::{
-    backup::{file::BackupHeader, rescuers, stream},
+    backup::{file::BackupHeader, stream},
     failure::Failure,
     net::{Certificates, Secret},
     program::Program,

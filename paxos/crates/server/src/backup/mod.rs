@@ -12,10 +12,7 @@ pub(crate) mod stream;
 pub(crate) use self::format::NoBackups;
 pub(crate) use self::salvage::with_replaced_states;
 #[doc(hidden)]
-pub use self::{
-    format::poison_caveat,
-    rescue::{rescue_caveat, rescuers},
-};
+pub use self::{format::poison_caveat, rescue::rescue_caveat};
 pub use self::{
     format::{BackupFormat, OpenMachine, Summary},
     salvage::{Directory, DirectoryError, Salvage, Salvaged},

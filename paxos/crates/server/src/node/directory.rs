@@ -29,8 +29,17 @@ use crate::{
 
 const WITNESS: &str = "witness";
 /// Files without data, in the data directory or the log's, which still show that a node has run.
-const TRACES: [&str; 7] =
-    ["identity", "last-commit", "reserve", "headroom", "inodes", "leveldb/LOCK", "maintenance.json"];
+const TRACES: [&str; 9] = [
+    "identity",
+    "last-commit",
+    "reserve",
+    "headroom",
+    "inodes",
+    "origin",
+    "copied",
+    "leveldb/LOCK",
+    "maintenance.json",
+];
 
 /// A data directory that belongs to this process.
 #[derive(Debug)]

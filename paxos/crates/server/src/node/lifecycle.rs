@@ -380,7 +380,8 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         Ok(())
     }
 
-    /// Waits until the node wants to be shut down. Cancel safe.
+    /// Waits until the node wants to be shut down. After a failure, that is not before any lost files are back, because
+    /// its memory may hold the last copy of the data. Cancel safe.
     pub async fn stop_requested(&self) -> Stop {
         let local = &self.instance.local;
         let ended = self
@@ -394,7 +395,21 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             why = self.consensus.halted() => local.halt(why),
             (name, ..) = select_all(ended) => local.halt(format_args!("it has stopped serving {name}; see its log")),
         }
-        local.context.stop.wait().await.clone()
+        let stop = local.context.stop.wait().await.clone();
+        while !matches!(stop, Stop::Requested(_)) && self.may_hold_last_copy().await {
+            sleep(POLL_INTERVAL).await;
+        }
+        stop
+    }
+
+    /// A failure may be the first sign that the files are lost, so this does not rely on the last check.
+    async fn may_hold_last_copy(&self) -> bool {
+        let consensus = Arc::clone(&self.consensus);
+        let is_lost =
+            self.instance.local.context.prober.platform.blocking(move || consensus.lost_path().is_some());
+        // The disk may never answer.
+        let is_lost = matches!(tokio::time::timeout(Duration::from_secs(1), is_lost).await, Ok(Ok(true)));
+        !self.instance.groups_that(|it| it.forbids_restart() || (is_lost && it.is_running())).is_empty()
     }
 
     /// Waits until the node cannot continue, because its disk, a migration or a task has failed. Shut it down
