@@ -14,6 +14,7 @@ macro_rules! bugs {
 
 bugs! {
     AnyReleaseIsEvidence,
+    AnyRoundConfirms,
     AnyStandbyTakesOver,
     CallInDoubtIsNotCancelled,
     CatchUpDropsDisputedState,
@@ -21,11 +22,13 @@ bugs! {
     CopiesAreEvidence,
     CopyNeedsOneAnswer,
     DigestAtWrongSlot,
+    DisputedStateServes,
     DistrustedStateIsRead,
     EmptyNodesBootstrapAgain,
     EmptyPeerIsHealthy,
     EvidenceNotRestored,
     EvidenceNotShared,
+    FirstDifferenceStops,
     FixedTransferTimeout,
     FlappingIsForgiven,
     ForkIgnored,

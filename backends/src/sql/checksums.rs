@@ -2,7 +2,8 @@
 //!
 //! A page of the database is intact if it matches its stored checksum, or a committed frame in the WAL. It therefore
 //! does not matter how far a checkpoint got, or which program ran it. The checksums of the frames are stored before
-//! SQLite resets the WAL. If another program has reset it, all checksums are computed again.
+//! SQLite resets the WAL. If another program has reset it, all checksums are computed again. They may
+//! then cover damage, so the database is *unverified* until a peer has confirmed its rows.
 
 mod frames;
 mod header;
@@ -42,6 +43,8 @@ pub(super) struct Checksums {
     damage: OnceLock<String>,
     /// The kernel may have dropped the data, and a later sync would succeed nevertheless.
     has_sync_failed: AtomicBool,
+    /// The database has become unverified, and the node does not know that yet.
+    has_unreported_loss: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -118,6 +121,7 @@ impl Checksums {
             state: Mutex::new(State { header, frames, last: found, rejected, is_outdated, is_closed: false }),
             damage: OnceLock::new(),
             has_sync_failed: AtomicBool::new(false),
+            has_unreported_loss: AtomicBool::new(header.is_unverified),
         };
         if is_outdated {
             this.discard(&mut this.lock())?;
@@ -147,6 +151,19 @@ impl Checksums {
     /// The first mismatch.
     pub(super) fn damage(&self) -> Option<String> {
         self.damage.get().cloned()
+    }
+
+    pub(super) fn take_loss(&self) -> bool {
+        self.has_unreported_loss.swap(false, Ordering::Relaxed)
+    }
+
+    /// After a failure, the next start compares the rows again.
+    pub(super) fn note_verified(&self) {
+        let mut state = self.lock();
+        if !state.is_closed && !self.has_unreported_loss.load(Ordering::Relaxed) {
+            state.header.is_unverified = false;
+            let _ = state.header.write(&self.table);
+        }
     }
 
     pub(super) fn has_sync_failed(&self) -> bool {
@@ -358,6 +375,10 @@ impl Checksums {
             tracing::warn!(%path, "the SQLite files were changed from outside: computing their checksums again");
             self.table.truncate(0)?;
             self.sync(|| self.table.sync())?;
+        }
+        if state.last.applied > 0 {
+            state.header.is_unverified = true;
+            self.has_unreported_loss.store(true, Ordering::Relaxed);
         }
         state.header.salt = state.frames.salt;
         self.store_header(state.header)?;

@@ -5,7 +5,7 @@ use std::{
     fmt,
     io::{self, Read, Write},
     marker::PhantomData,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::SystemTime,
 };
 
@@ -50,8 +50,7 @@ pub type Handle<S> = paxos::service::Handle<SqlMachine<S>>;
 pub struct SqlMachine<S> {
     /// `None` after a failed restore.
     writer: Option<Writer>,
-    /// `None` while the writer is closed.
-    needed: Arc<Mutex<Option<Needed>>>,
+    files: Arc<CurrentFiles>,
     /// As of the last commit.
     version: Version,
     readers: Arc<Readers>,
@@ -107,7 +106,8 @@ impl<S: SqlService> SqlMachine<S> {
         file_lock: paxos::directory::Lock,
     ) -> sqlx::Result<Self> {
         let (writer, version) = open_writer::<S>(&readers, unreplicated)?;
-        let needed = Arc::new(Mutex::new(Some(Needed::of(&readers.path)?)));
+        let files = Arc::<CurrentFiles>::default();
+        files.follow(&readers)?;
         let scrub = Scan::scrub(&readers)?;
         *lock(&readers.is_open) = true;
         let mut dispatcher = Dispatcher::new();
@@ -115,7 +115,7 @@ impl<S: SqlService> SqlMachine<S> {
         let reader = Arc::new(Reading::new(Arc::clone(&readers)));
         Ok(Self {
             writer: Some(writer),
-            needed,
+            files,
             version,
             readers,
             reader,
@@ -278,7 +278,7 @@ impl<S: SqlService> SqlMachine<S> {
         self.fingerprint = None;
         let _no_vacuum = readers.lock_for_writing()?;
         readers.exclusively(|| {
-            *lock(&self.needed) = None;
+            *lock(&self.files.needed) = None;
             let closed = self.writer.take().map(Writer::close).transpose();
             if readers.damage().is_none() {
                 closed?;
@@ -293,7 +293,12 @@ impl<S: SqlService> SqlMachine<S> {
             self.is_set_aside = false;
             self.version = version;
             *lock(&readers.findings.damage) = None;
-            *lock(&self.needed) = Some(Needed::of(path)?);
+            // The snapshot had checksums of its own.
+            if let Some(checksums) = lock(&readers.checksums).clone() {
+                checksums.take_loss();
+                checksums.note_verified();
+            }
+            self.files.follow(readers)?;
             self.scrub = Scan::scrub(readers)?;
             if let Err(error) = files::remove_earlier_damaged(path) {
                 tracing::warn!(path = %path.display(), %error, "cannot remove the earlier damaged databases");
@@ -450,8 +455,43 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
     }
 
     fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
-        let needed = Arc::clone(&self.needed);
-        Some(Box::new(move || lock(&needed).as_ref().map_or(Ok(()), Needed::check)))
+        Some(Box::new(Check(Arc::clone(&self.files))))
+    }
+}
+
+/// What the node checks, which changes with a restore.
+#[derive(Default)]
+struct CurrentFiles {
+    /// `None` while the writer is closed.
+    needed: Mutex<Option<Needed>>,
+    checksums: Mutex<Weak<Checksums>>,
+}
+
+impl CurrentFiles {
+    fn follow(&self, readers: &Readers) -> io::Result<()> {
+        *lock(&self.needed) = Some(Needed::of(&readers.path)?);
+        *lock(&self.checksums) = lock(&readers.checksums).as_ref().map(Arc::downgrade).unwrap_or_default();
+        Ok(())
+    }
+
+    fn checksums(&self) -> Option<Arc<Checksums>> {
+        lock(&self.checksums).upgrade()
+    }
+}
+
+struct Check(Arc<CurrentFiles>);
+
+impl FileCheck for Check {
+    fn check(&self) -> io::Result<()> {
+        lock(&self.0.needed).as_ref().map_or(Ok(()), Needed::check)
+    }
+
+    fn take_lost_checksums(&self) -> bool {
+        self.0.checksums().is_some_and(|checksums| checksums.take_loss())
+    }
+
+    fn note_verified(&self) {
+        self.0.checksums().inspect(|checksums| checksums.note_verified());
     }
 }
 
@@ -459,7 +499,7 @@ impl<S> Drop for SqlMachine<S> {
     fn drop(&mut self) {
         self.scrub = None;
         self.fingerprint = None;
-        *lock(&self.needed) = None;
+        *lock(&self.files.needed) = None;
         *lock(&self.readers.is_open) = false;
         // The last connection to close moves the WAL into the database. If that fails, the next start
         // recovers it.

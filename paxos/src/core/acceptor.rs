@@ -10,6 +10,7 @@ use core::{mem, time::Duration};
 use super::{
     Base,
     alarm::Alarm,
+    catch_up::Restraint,
     log::{Deferred, Followed},
     message::Message,
     report::{HeartbeatState, LogHash, Reported},
@@ -213,8 +214,12 @@ impl Base {
         let own_hash = self.compare_with_leader(ballot, checkpoint);
         let leased = self.grant(ballot, lease);
         let Followed { received, durable: accepted, .. } = self.log.followed();
-        let lacks_state =
-            self.has_lost_state() || (self.catch_up.is_withheld && !self.catch_up.is_vouched_for);
+        let is_unfit = match self.catch_up.restraint {
+            Restraint::None => false,
+            Restraint::NoPromotion | Restraint::NoSnapshots => !self.is_voter(),
+            Restraint::Withheld => !self.catch_up.is_vouched_for,
+        };
+        let lacks_state = self.has_lost_state() || is_unfit;
         let pulse = HeartbeatState {
             round,
             received,

@@ -179,7 +179,7 @@ pub use self::{
     status::{FetchStatus, PeerStatus, Phase, Standing, Status},
 };
 #[cfg(feature = "runtime")]
-pub(crate) use self::{appending::Append, tail::Tail, tombstone::Tombstone};
+pub(crate) use self::{appending::Append, catch_up::Restraint, tail::Tail, tombstone::Tombstone};
 #[cfg(feature = "testing")]
 pub(crate) use self::{extension::Extension, requests::Endorsement};
 use crate::types::{Ballot, GroupIdentity, Identity, Incarnation, NodeId, Time};

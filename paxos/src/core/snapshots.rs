@@ -8,7 +8,12 @@ use alloc::{
     collections::{BTreeMap, VecDeque},
 };
 
-use super::{Base, catch_up::NoChunk, checkpoints::Checkpoints, io::Output};
+use super::{
+    Base,
+    catch_up::{NoChunk, Restraint},
+    checkpoints::Checkpoints,
+    io::Output,
+};
 use crate::planted::{self, Bug};
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{ChosenMembership, NodeId, Slot, Time};
@@ -154,7 +159,7 @@ impl Base {
 
     /// Whether this node has no state that it may serve or give to a peer.
     pub(super) fn lacks_snapshot(&self) -> bool {
-        self.has_lost_state() || self.catch_up.is_withheld
+        self.has_lost_state() || self.catch_up.restraint == Restraint::Withheld
     }
 
     /// The snapshot to offer a peer that needs trimmed entries. If it is only a checkpoint, the peer's fetch
@@ -248,9 +253,10 @@ impl Base {
         (newest > Slot::ZERO).then_some(if upto == Slot::ZERO { newest } else { upto })
     }
 
-    /// A witness's snapshots hold no state, and those of a withheld state are wrong.
+    /// A witness's snapshots hold no state, and those of a disputed or withheld state may be wrong.
     pub(super) fn may_send_snapshots(&self) -> bool {
-        !self.catch_up.is_withheld && (!self.is_witness() || planted::is(Bug::WitnessSendsSnapshots))
+        self.catch_up.restraint < Restraint::NoSnapshots
+            && (!self.is_witness() || planted::is(Bug::WitnessSendsSnapshots))
     }
 
     fn is_beyond_log(&self, slot: Slot) -> bool {

@@ -5,15 +5,25 @@
 //! applying and fetches a snapshot beyond it, so the state machine never moves backwards.
 
 use alloc::vec::Vec;
+use core::mem;
 
-use super::{Replica, role::Role, transition::Transition};
+use super::{Replica, catch_up::Restraint, role::Role, transition::Transition};
 use crate::types::{NodeId, Slot};
 
 /// The driver must poll after each of these, as after `step`.
 impl Replica {
-    /// Also ends any fetch of a replacement.
-    pub(crate) fn withhold_state(&mut self, is_withheld: bool) {
-        self.base.catch_up.is_withheld = is_withheld;
+    /// Returns whether that is a change.
+    pub(crate) fn restrain(&mut self, restraint: Restraint) -> bool {
+        let has_changed = mem::replace(&mut self.base.catch_up.restraint, restraint) != restraint;
+        if has_changed {
+            self.base.needs_flush = true;
+            self.wake();
+        }
+        has_changed
+    }
+
+    /// Ends the fetch that [`replace_state`](Self::replace_state) has begun.
+    pub(crate) fn cancel_replacement(&mut self) {
         self.base.cancel_replacement();
         self.base.needs_flush = true;
         self.wake();

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, format, string::String, time::Duration};
 use super::{
     context::{Context, GroupView},
     end::End,
+    health::Cause,
     io::Io,
     status::GroupStatus,
 };
@@ -114,10 +115,12 @@ pub(super) fn follow_status(group: &GroupView, replica: &Replica, status: &Group
         AlarmKind::SnapshotsFail,
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
     );
-    set(
-        AlarmKind::StateDisputed,
-        (differs && group.is_disputed).then(|| format!("{difference}, and no majority confirms it")),
-    );
+    if !group.health.has(Cause::Disputed) {
+        set(
+            AlarmKind::StateDisputed,
+            (differs && group.is_disputed).then(|| format!("{difference}, and no majority confirms it")),
+        );
+    }
     let rollout =
         if group.do_releases_differ { " that runs another executable, so stop the rollout" } else { "" };
     set(AlarmKind::StateDiffers, (differs && !group.is_disputed).then(|| format!("{difference}{rollout}")));

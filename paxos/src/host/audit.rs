@@ -18,18 +18,16 @@ mod rounds;
 mod scans;
 mod vote;
 
-use std::{
-    boxed::Box, collections::VecDeque, string::String, sync::atomic::Ordering::Relaxed, time::Duration,
-    vec::Vec,
-};
+use std::{boxed::Box, collections::VecDeque, string::String, time::Duration, vec::Vec};
 
-pub(super) use self::vote::Vote;
+pub(super) use self::{relation::Depth, vote::Vote};
 use self::{
-    relation::{Relation, is_same_release},
+    relation::{Coverage, Relation, is_same_release},
     rounds::{MAX_ROUNDS, Rounds, Verdict},
-    vote::History,
+    vote::{History, WAIT_FACTOR},
 };
 use super::{
+    condition::Condition,
     context::Context,
     digest::{Computed, Frozen},
     io::{Io, Notice},
@@ -53,8 +51,9 @@ const MAX_LAG_SLOTS: u64 = 1_024;
 /// A machine whose contents are scanned also scrubs itself, so its health is checked this often in an idle group.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long an unconfirmed replica that is not in a dispute waits for a comparison before it counts as in sync without one.
-const MAX_UNCHECKED: Duration = Duration::from_secs(15);
+/// How long the peers get to answer a report that covers the whole state, in addition to a multiple of its cost. The
+/// scan of the only other copy may fail, and that copy is repaired only once this replica is a voter.
+const MIN_SILENCE: Duration = Duration::from_secs(30);
 
 pub(super) struct Audit {
     rounds: Rounds,
@@ -69,18 +68,30 @@ pub(super) struct Audit {
     wake_at: Option<Time>,
     /// The last digests of a replica on standby, which its peers must not count.
     unsent: VecDeque<(Round, Report)>,
-    /// Set from a replay of the whole log by a new disk, or from a repair, until a majority confirms the state. A replay does not
-    /// give a state that an operator has adopted, and a copy has no independent vote, so the next replica must not be replaced yet.
-    unchecked_until: Option<Time>,
+    /// While a comparison is awaited, when [`Finding::NoPeerReports`] is due.
+    silent_at: Option<Time>,
+}
+
+/// What [`repair`](super::repair) must know.
+pub(super) enum Finding {
+    Round(Ruling),
+    /// A new disk is replaying the whole log.
+    Replay,
+    NoDigest,
+    NoPeerReports,
 }
 
 /// What the reports of a round so far say about this replica's state.
+#[derive(Clone, Debug)]
 pub(super) struct Ruling {
     pub(super) round: Round,
     pub(super) vote: Vote,
+    /// The depth that it takes to see the differences to other voters, if there are any.
+    pub(super) difference: Option<Depth>,
+    /// The depth of the best comparison with another voter that is equal.
+    pub(super) best_match: Option<Depth>,
     pub(super) is_stable: bool,
-    /// Whether a peer differs and no majority confirms the state. `None` if that is open, or a later round has decided it.
-    pub(super) is_disputed: Option<bool>,
+    pub(super) declines_repair: bool,
 }
 
 /// How a replica on standby compares with a peer that serves.
@@ -116,26 +127,20 @@ impl Audit {
             inquiry: None,
             wake_at: None,
             unsent: VecDeque::new(),
-            unchecked_until: None,
+            silent_at: None,
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.rounds.deadline().into_iter().chain(self.wake_at).chain(self.unchecked_until).min()
+        self.rounds.deadline().into_iter().chain(self.wake_at).chain(self.silent_at).min()
     }
 
-    pub(super) fn on_membership<I: Io>(&mut self, cx: &Context<'_, I>) {
+    pub(super) fn on_membership<I: Io>(&self, cx: &Context<'_, I>) -> Option<Finding> {
         let Identity { node, storage, .. } = cx.group.identity;
         let is_new_disk =
             cx.group.membership.member(node).is_none_or(|own| own.storage.is_some_and(|it| it != storage));
-        if is_new_disk && self.rounds.history.is_unchecked_replay() && !cx.group.is_witness() {
-            self.set_unchecked(cx, Some(cx.now.plus(MAX_UNCHECKED)));
-        }
-    }
-
-    fn set_unchecked<I: Io>(&mut self, cx: &Context<'_, I>, until: Option<Time>) {
-        self.unchecked_until = until;
-        cx.group.health.is_unchecked_replay.store(until.is_some(), Relaxed);
+        let is_replay = is_new_disk && self.rounds.history.is_unchecked_replay() && !cx.group.is_witness();
+        is_replay.then_some(Finding::Replay)
     }
 
     /// Whether a job may be reading the machine's state.
@@ -177,7 +182,6 @@ impl Audit {
 
     /// A snapshot is about to replace the state.
     pub(super) fn on_restore<I: Io>(&mut self, cx: &Context<'_, I>) {
-        self.set_unchecked(cx, (self.rounds.differing_peers() > 0).then(|| cx.now.plus(MAX_UNCHECKED)));
         self.reverify(cx);
         self.rounds.history = History::default();
     }
@@ -185,6 +189,7 @@ impl Audit {
     /// No earlier comparison applies to the state.
     pub(super) fn reverify<I: Io>(&mut self, cx: &Context<'_, I>) {
         self.unsent.clear();
+        self.silent_at = None;
         self.rounds.forget();
         self.rounds.reverify_urgently(cx.now);
         cx.group.metrics.digest_mismatches.set(0);
@@ -204,15 +209,21 @@ impl Audit {
         }
     }
 
-    /// Requests or starts a round if one is due. Called before the replica is polled, so a `Start` leaves
-    /// ahead of every message about a later slot.
-    pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+    /// `awaited` is the depth of the comparison that the replica needs. Called before the replica is polled, so a
+    /// `Start` leaves ahead of every message about a later slot.
+    pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>, awaited: Option<Depth>) -> Option<Finding> {
+        self.rounds.set_awaited(cx.now, awaited);
+        self.advance(cx);
+        // Without a leader, the silence may be this replica's own.
+        self.silent_at = self.silent_at.filter(|_| awaited.is_some() && cx.group.leader.is_some());
+        self.silent_at.take_if(|at| *at <= cx.now).map(|_| Finding::NoPeerReports)
+    }
+
+    /// Requests or starts a round if one is due.
+    fn advance<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         let now = cx.now;
         if let Some(at) = self.wake_at.as_mut().filter(|at| **at <= now) {
             *at = now.plus(HEALTH_INTERVAL);
-        }
-        if self.unchecked_until.is_some_and(|until| until <= now) {
-            self.set_unchecked(cx, self.rounds.is_disputed().then(|| now.plus(MAX_UNCHECKED)));
         }
         if let Some(computation) = &self.computation
             && cx.machine.steps.is_restore_next()
@@ -227,11 +238,11 @@ impl Audit {
         let applied = cx.machine.applied();
         if status.membership.members.len() == 1 || cx.group.has_left() {
             self.rounds.skip(now);
+            self.rounds.postpone(now);
             self.rounds.forget();
             if status.membership.member(cx.group.identity.node).is_some() {
                 // The only replica agrees with itself.
                 self.rounds.history = History::AGREED;
-                self.set_unchecked(cx, None);
             }
             return cx.group.metrics.digest_mismatches.set(0);
         }
@@ -244,6 +255,9 @@ impl Audit {
         }
         if let Some((leader, is_urgent)) = self.rounds.take_request(now) {
             self.send(cx, leader, AuditMessage::Request { is_urgent });
+            if self.awaits_scan() {
+                self.request_full(cx);
+            }
             if !cx.group.is_compared() {
                 // No round can verify this state.
                 self.rounds.stop_requesting();
@@ -258,12 +272,17 @@ impl Audit {
         }
     }
 
+    /// Whether only a full round can confirm the state.
+    fn awaits_scan(&self) -> bool {
+        self.rounds.awaited() > Some(Depth::Digest) && self.own.is_some_and(|own| own.is_incomplete())
+    }
+
     pub(super) fn on_message<I: Io>(
         &mut self,
         cx: &mut Context<'_, I>,
         from @ (node, storage): (NodeId, StorageId),
         message: AuditMessage,
-    ) -> Option<Ruling> {
+    ) -> Option<Finding> {
         match message {
             AuditMessage::Request { is_urgent } => {
                 if cx.group.membership.member(node).is_some() {
@@ -349,7 +368,7 @@ impl Audit {
         cx: &mut Context<'_, I>,
         round: Round,
         Computed { report, inquiry, listing }: Computed,
-    ) -> Option<Ruling> {
+    ) -> Option<Finding> {
         if self.computation.take().is_some_and(|computation| computation.is_cancelled()) {
             return None;
         }
@@ -363,6 +382,14 @@ impl Audit {
             // Also after a failure, which would otherwise be repeated at every round.
             let digests = report.as_ref().map_or(self.own, |report| Some(report.as_ref()?.1));
             self.rounds.scans.note_own(cx.now, digests.and_then(|digests| digests.epoch));
+        }
+        let covers_all = |digests: &Digests| round.is_full() || !digests.is_incomplete();
+        let cost = match &report {
+            Ok(Some((report, digests))) => covers_all(digests).then_some(report.cost),
+            Ok(None) | Err(_) => Some(Duration::ZERO),
+        };
+        if let Some(cost) = cost.filter(|_| !is_withheld && !cx.machine.is_on_standby()) {
+            self.silent_at.get_or_insert(cx.now.plus(MIN_SILENCE).plus(cost.saturating_mul(WAIT_FACTOR)));
         }
         match report {
             Ok(Some((report, _))) if cx.machine.is_on_standby() => {
@@ -390,7 +417,7 @@ impl Audit {
                     );
                 }
                 self.rounds.skip(cx.now);
-                self.set_unchecked(cx, None);
+                return Some(Finding::NoDigest);
             }
             Err(why) => {
                 log!(warn, cx, slot = %round.slot, why, "the state digest could not be computed");
@@ -407,17 +434,20 @@ impl Audit {
         round: Round,
         from: (NodeId, StorageId),
         report: Report,
-    ) -> Option<Ruling> {
+    ) -> Option<Finding> {
         let members = &cx.group.membership;
         for peer in self.rounds.on_report(cx.now, round, from, report, members) {
             log!(error, cx, slot = %round.slot, %peer, "this replica's state digest differs from a peer's");
         }
         cx.group.metrics.digest_mismatches.set(self.rounds.differing_peers() as u64);
-        let Verdict { comparison, vote, is_unconfirmed, has_same_release, do_releases_differ } =
-            self.rounds.evaluate(cx.now, round, members)?;
-        if vote == Vote::Confirmed {
-            self.set_unchecked(cx, None);
-        }
+        let own = self.own?;
+        let coverage = match (own.is_incomplete(), round.is_full()) {
+            (false, _) => Coverage::CompleteDigest,
+            (true, true) => Coverage::Scan,
+            (true, false) => Coverage::IncompleteDigest,
+        };
+        let Verdict { comparison, vote, difference, best_match, has_same_release, do_releases_differ } =
+            self.rounds.evaluate(cx.now, (round, coverage), members, |peer| cx.replica.is_up(peer))?;
         let is_newest = self.compared <= round.slot;
         if is_newest {
             self.compared = round.slot;
@@ -425,19 +455,15 @@ impl Audit {
             cx.group.do_releases_differ = do_releases_differ;
             cx.io.notify(Notice::Compared(comparison));
         }
-        let own = self.own?;
-        if has_same_release && self.rounds.wants_full(cx.now, own.epoch) {
+        if (has_same_release || self.awaits_scan()) && self.rounds.wants_full(cx.now, own.epoch) {
             self.request_full(cx);
         }
         let is_against = matches!(vote, Vote::Outvoted(_) | Vote::Refuted(_));
-        let vote = if is_against && own.declines_repair { Vote::Disputed } else { vote };
         let is_stable = self.rounds.reports(round)?.get(&cx.group.identity.node)?.1.is_stable();
-        Some(Ruling {
-            round,
-            vote,
-            is_stable,
-            is_disputed: is_unconfirmed.filter(|_| is_newest || round.is_full()),
-        })
+        let declines_repair = own.declines_repair;
+        let ruling = Ruling { round, vote, difference, best_match, is_stable, declines_repair };
+        // A later round of digests has already decided anything else.
+        (is_newest || round.is_full() || is_against).then_some(Finding::Round(ruling))
     }
 
     /// Sends a request to the leader, which may be this replica.
@@ -458,12 +484,15 @@ fn answer<I: Io>(
     (slot, digests): (Slot, Option<Digests>),
     listing: Result<Listing, String>,
 ) {
+    // In these two conditions, an adoption may choose the state.
+    let condition = cx.group.health.condition();
     let listed = Listed {
         id,
         slot,
         digest: digests.map(|digests| digests.portable),
         rows: digests.and_then(|digests| digests.as_rows()),
-        is_withheld: !cx.group.is_visible(),
+        is_withheld: !cx.group.is_visible()
+            && !matches!(condition, Condition::Disputed | Condition::Unverified),
         repairs: cx.group.metrics.state_repairs.get(),
         build: cx.group.settings.build,
         listing,

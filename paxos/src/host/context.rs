@@ -84,7 +84,7 @@ pub(super) struct GroupView {
     pub(super) is_disputed: bool,
     /// A peer with another executable has another state.
     pub(super) do_releases_differ: bool,
-    /// The state is withheld only because it is outvoted, so a later round may clear it.
+    /// The state is withheld, but not being replaced, so a later round may clear it.
     pub(super) is_suspended: bool,
 }
 

@@ -8,8 +8,8 @@ use super::{
     alarms::{self, Incidents},
     any_machine::AnyMachine,
     applying::{Applying, withhold_replies},
-    audit::{Audit, Ruling},
-    condition::Need,
+    audit::Audit,
+    condition::{Condition, Need},
     context::{Base, Budget, Context, GroupView, Settings},
     end::End,
     event::{Event, Loaded, Request},
@@ -40,13 +40,13 @@ use crate::{
     planted::{self, Bug},
     recovery::{fence::Fence, poison::Skip, state::Opened},
     snapshot::{Chunk, SnapshotError},
-    state_machine::FaultKind,
+    state_machine::{FaultKind, Persistent},
     support::unwind::{caught, lock},
     types::{Ballot, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension},
 };
 
-/// A replica on standby, or on copied files, holds a request for at most this long.
+/// A replica that expects to serve at any moment holds a request for at most this long.
 const MAX_HOLD: Duration = Duration::from_secs(5);
 
 /// The recovered state from which a host is created.
@@ -80,7 +80,7 @@ pub(crate) struct Host<C> {
     refused: BTreeSet<NodeId>,
     /// The last slot that the machine gets, after [`Event::StopApplying`].
     final_slot: Option<Slot>,
-    /// The requests that wait for a takeover or for the answers to a copy, each until some time.
+    /// The requests that wait for a takeover, a comparison or the answers to a copy, each until some time.
     held: Vec<(Time, C, Request)>,
 }
 
@@ -153,6 +153,7 @@ impl<C> Host<C> {
         let status = replica.status(now);
         let offload = Offload::new(machine.may_block(), settings.has_threads);
         let unconfirmed = Unconfirmed::new(&mut *machine, chosen, guard.needs_read_index(), now);
+        let files = machine.persistent().and_then(Persistent::file_check);
         let mut machine = if let Some(slot) = opened.distrusted {
             replica.distrust_state(slot);
             if planted::is(Bug::DistrustedStateIsRead) {
@@ -163,7 +164,7 @@ impl<C> Host<C> {
         } else {
             Machine::new(machine)
         };
-        let repair = Repair::new(repair, now);
+        let repair = Repair::new(repair, files, &replica, identity, now);
         let membership = status.membership;
         let mut group = GroupView {
             id,
@@ -183,9 +184,7 @@ impl<C> Host<C> {
             machine.refresh_interpreter();
             group.begin_standby(&machine);
         }
-        if !group.is_visible() {
-            replica.withhold_state(true);
-        }
+        replica.restrain(repair.restraint(group.health.has(Cause::Standby)));
         let metrics = &group.metrics;
         metrics.snapshot_failures.add(opened.found.damaged.len() as u64);
         metrics.damaged_reads.add(u64::from(status.damaged > 0));
@@ -365,8 +364,9 @@ impl<C> Host<C> {
             let until = held_until
                 .unwrap_or_else(|| request.deadline().into_iter().fold(now.plus(MAX_HOLD), Time::min));
             let awaits_takeover = cx.machine.interpreter().is_some() && self.parts.standby.holds_requests();
+            let awaits_scan = cx.group.health.condition() == Condition::Unverified;
             // Peers that are up answer a copy at once.
-            if now < until && (awaits_takeover || self.parts.copy.is_some()) {
+            if now < until && (awaits_takeover || awaits_scan || self.parts.copy.is_some()) {
                 return self.held.push((until, caller, request));
             }
             return cx.io.answer(caller, refusal);
@@ -449,8 +449,9 @@ impl<C> Host<C> {
         }
         parts.applying.poll(cx);
         parts.unconfirmed.poll(cx);
-        parts.audit.poll(cx);
         parts.repair.poll(cx);
+        let finding = parts.audit.poll(cx, parts.repair.awaits(cx.group));
+        parts.repair.on_finding(cx, finding);
         if let Some(tombstone) = cx.replica.revise_tombstone() {
             cx.io.notify(Notice::Tombstone(tombstone));
         }
@@ -541,10 +542,6 @@ impl<C> Host<C> {
         let mut replica = replica.status(now);
         replica.membership.take_identity();
         replica.fetch = replica.fetch.or_else(|| self.parts.snapshots.pending_fetch(machine.applied()));
-        // `GroupStatus` has no other field that keeps a replica on standby from being in sync.
-        if group.health.has(Cause::Standby) {
-            replica.lacks_snapshot = !group.health.condition().may_be_ready();
-        }
         GroupStatus {
             replica,
             applied: machine.applied(),
@@ -552,6 +549,7 @@ impl<C> Host<C> {
             restoring: machine.restoring().map(|(upto, _)| upto),
             snapshots_off: self.parts.snapshots.blocker(),
             halted: group.health.reason(Cause::Paused),
+            condition: group.health.condition(),
         }
     }
 
@@ -630,7 +628,9 @@ impl Parts {
         if let AuditMessage::Extension(extension) = &message {
             match **extension {
                 _ if cx.group.membership.member(node).is_none() => return,
-                Extension::Seek { needs, trimmed } => self.repair.on_seek(cx, node, needs, trimmed),
+                Extension::Seek { needs, trimmed, chosen } => {
+                    self.repair.on_seek(cx, node, (needs, trimmed), chosen)
+                }
                 Extension::Condition { is_healthy } => self.repair.on_condition(cx, from, is_healthy),
                 Extension::Standing { standing, wants_answer } => {
                     self.standby.on_standing(cx, &self.repair, node, (standing, wants_answer));
@@ -638,14 +638,8 @@ impl Parts {
                 _ => {}
             }
         }
-        let ruling = self.audit.on_message(cx, from, message);
-        self.contain(cx, ruling);
-    }
-
-    fn contain<I: Io>(&mut self, cx: &mut Context<'_, I>, ruling: Option<Ruling>) {
-        if let Some(ruling) = ruling {
-            self.repair.on_ruling(cx, ruling);
-        }
+        let finding = self.audit.on_message(cx, from, message);
+        self.repair.on_finding(cx, finding);
     }
 
     fn finish_job<I: Io>(&mut self, cx: &mut Context<'_, I>, done: Done) -> Result<(), End> {
@@ -658,8 +652,8 @@ impl Parts {
                 self.audit.compute(cx, round, *frozen);
             }
             Done::Digested { round, computed } => {
-                let ruling = self.audit.digested(cx, round, *computed);
-                self.contain(cx, ruling);
+                let finding = self.audit.digested(cx, round, *computed);
+                self.repair.on_finding(cx, finding);
             }
             Done::SetAside(result) => self.repair.on_set_aside(cx, result),
             Done::Saved(saved) => self.snapshots.saved(cx, saved),
@@ -729,7 +723,8 @@ impl Parts {
             Output::Leader(leader) => self.note_leader(cx, leader),
             Output::Membership { membership, .. } => {
                 note_membership(cx, membership);
-                self.audit.on_membership(cx);
+                let finding = self.audit.on_membership(cx);
+                self.repair.on_finding(cx, finding);
             }
             Output::Peers(peers) => cx.io.notify(Notice::Peers(peers)),
             Output::Departed { node, address } => cx.io.notify(Notice::Departed { node, address }),

@@ -66,7 +66,7 @@ impl Cause {
     pub(crate) const WITHHOLDING: [Self; 3] = [Self::Withheld, Self::Disputed, Self::Unverified];
 
     /// `None` for a condition in which the group does not keep running, or that needs no cause.
-    const fn of(condition: Condition) -> Option<Self> {
+    pub(super) const fn of(condition: Condition) -> Option<Self> {
         match condition {
             Condition::Unconfirmed => Some(Self::Unconfirmed),
             Condition::Waiting => Some(Self::Waiting),
@@ -111,8 +111,6 @@ pub(crate) struct Health {
     pub(crate) metrics: Arc<GroupMetrics>,
     /// The state is disputed, or a replaced one is still reported, so only an operator may delete the replica.
     pub(crate) has_unique_state: AtomicBool,
-    /// The replica was rebuilt from the log, and no majority has confirmed its state yet.
-    pub(crate) is_unchecked_replay: AtomicBool,
     /// Each cause that applies, with its condition and its reason.
     causes: Mutex<BTreeMap<Cause, (Condition, String)>>,
     /// The index of the resulting condition, which every request reads without a lock.
@@ -129,7 +127,6 @@ impl Health {
             alarms,
             metrics,
             has_unique_state: AtomicBool::new(false),
-            is_unchecked_replay: AtomicBool::new(false),
             causes: Mutex::default(),
             current: AtomicU8::new(0),
         }

@@ -28,7 +28,7 @@
 //! | where queries run | [`reads`] |
 //! | snapshots, checkpoints and their transfer | [`snapshots`] |
 //! | the comparison of state digests | [`audit`] |
-//! | the replacement of a wrong state | [`repair`] |
+//! | whether the state is confirmed or disputed, and the replacement of a wrong one | [`repair`] |
 //! | a change of the interpreter's version | [`standby`] |
 //! | the stored evidence of rolled-back disks | [`evidence`] |
 //! | the wait of a replica whose files are a copy | [`own_files`] |
@@ -85,7 +85,7 @@ mod waiting;
 
 pub(crate) use self::{
     any_machine::AnyMachine,
-    context::{Budget, STANDBY_REFUSAL, Settings},
+    context::{Budget, DISPUTE_REFUSAL, STANDBY_REFUSAL, Settings},
     cycle::{Host, Setup},
     end::End,
     event::{Event, Loaded, Request},

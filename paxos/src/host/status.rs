@@ -4,7 +4,7 @@ use std::{string::String, time::Duration, vec::Vec};
 
 use serde::Serialize;
 
-use super::condition::Condition;
+use super::condition::{Condition, Need};
 use crate::{
     core::{FetchStatus, Standing, Status},
     metrics::GroupMetrics,
@@ -32,6 +32,8 @@ pub struct GroupStatus {
     /// Why the group stopped or halted. If set, the other fields describe its last state before that.
     /// Also set while the state machine is [paused](crate::node::PoisonState::Paused) before a poison command.
     pub halted: Option<String>,
+    /// Whether the replica serves, and if not, why.
+    pub condition: Condition,
 }
 
 /// Whether a node is in sync with a group; see [`GroupStatus::in_sync`].
@@ -75,8 +77,10 @@ pub enum Obstacle {
         /// How many chosen slots are not applied here yet.
         lag_slots: u64,
     },
-    /// The node has lost or [withholds](crate::Group::withheld) its state, and is waiting for a peer's snapshot.
+    /// The node has lost its state, and is waiting for a peer's snapshot.
     LostState,
+    /// The replica is not [ready](Condition::may_be_ready) in this condition.
+    Condition(Condition),
     /// The node's log writes do not complete; see [`Group::is_disk_stalled`](crate::Group::is_disk_stalled).
     /// Only [`Group::in_sync`](crate::Group::in_sync) reports this.
     DiskStalled,
@@ -115,16 +119,20 @@ impl GroupStatus {
             && replica.membership.voting().any(|voter| voter.storage.is_none());
         // No entry after a damaged one is applied, however small the lag is.
         let awaits_repair = replica.undecided.is_some() || (replica.damaged > 0 && lag_slots > 0);
+        let unready = (!self.condition.may_be_ready()).then_some(Obstacle::Condition(self.condition));
+        // Such a replica provides no snapshots, although it has a state.
+        let is_withheld = !self.condition.admits(Need::Any);
         let by_severity = [
             self.halted.clone().map(Obstacle::Halted),
             replica.stranded.map(Obstacle::Stranded),
             replica.fetch.map(Obstacle::Fetching),
             self.restoring.map(Obstacle::Restoring),
-            replica.lacks_snapshot.then_some(Obstacle::LostState),
+            if is_withheld { unready.clone() } else { replica.lacks_snapshot.then_some(Obstacle::LostState) },
             (!takes_part).then_some(Obstacle::Standing(replica.standing)),
             replica.leader.is_none().then_some(Obstacle::NoLeader),
             (lag_slots > max_lag_slots || may_be_barred || awaits_repair)
                 .then_some(Obstacle::Behind { lag_slots }),
+            unready,
         ];
         by_severity.into_iter().flatten().next()
     }

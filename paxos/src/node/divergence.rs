@@ -47,7 +47,7 @@ pub struct Differences {
     pub sets: Vec<Vec<NodeId>>,
     /// Up to 20 places that differ, each with its value in each of `sets`. Long texts are shortened.
     pub places: Vec<(String, Vec<Option<String>>)>,
-    /// The replicas in `sets` that [withhold](Group::withheld) their state.
+    /// The replicas in `sets` that are outvoted, damaged or on standby, and so provide no state to adopt.
     pub withheld: Vec<NodeId>,
     /// The members that could not be compared, each with the reason.
     pub missing: Vec<(NodeId, String)>,
@@ -63,10 +63,10 @@ pub struct Differences {
 pub struct DivergenceError(String);
 
 impl Group {
-    /// Why this replica withholds its state: it differs from the majority's, or is damaged. The replica then refuses
-    /// requests and does not lead, but votes, until a peer's state has replaced its own or the dispute has ended.
+    /// Why this replica withholds its state: it differs from a peer's and has no majority, is damaged, or has lost its
+    /// checksums. The replica then refuses requests, but votes, until its state is confirmed, chosen or replaced.
     pub fn withheld(&self) -> Option<String> {
-        self.0.health.reason(Cause::Withheld)
+        Cause::WITHHOLDING.into_iter().find_map(|cause| self.0.health.reason(cause))
     }
 
     /// Why this replica votes, but does not serve, during a change of its [interpreter](crate::interpreter).
@@ -133,15 +133,15 @@ impl Group {
         }
     }
 
-    /// Makes this replica serve although it is outvoted, so that the others can [adopt](Self::adopt_state) its state. No vote
-    /// counts against it until a majority has that state, or this node restarts.
+    /// Chooses this replica's state, so that the others can [adopt](Self::adopt_state) it although it is outvoted. It
+    /// serves as soon as no other state has a majority. No vote replaces it until it has had a majority itself.
     ///
     /// # Errors
     ///
     /// The state is damaged, or a peer's is already being installed.
     pub async fn keep_state(&self) -> Result<(), DivergenceError> {
         self.ask_repair(host::Event::Keep).await?;
-        self.withheld().map_or(Ok(()), |why| {
+        self.0.health.reason(Cause::Withheld).map_or(Ok(()), |why| {
             Err(DivergenceError(format!("the state is damaged, or already replaced: {why}")))
         })
     }

@@ -570,8 +570,7 @@ impl Group {
     }
 
     /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
-    /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not. One that has
-    /// been repaired, or has joined by replaying the log, is [behind](Obstacle::Behind) until a majority confirms its state, or for 15 s if no peer differs.
+    /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
         self.in_sync_at(&self.status_without_digest().await, max_lag_slots)
     }
@@ -583,9 +582,7 @@ impl Group {
         let stall = (self.is_disk_stalled() && status.halted.is_none()).then_some(Obstacle::DiskStalled);
         let ahead =
             (self.0.slot_ahead_of_log > sync.known).then_some(Obstacle::AheadOfLog(self.0.slot_ahead_of_log));
-        let is_unchecked = self.0.health.is_unchecked_replay.load(Relaxed);
-        let unchecked = is_unchecked.then_some(Obstacle::Behind { lag_slots: sync.lag_slots });
-        let obstacle = stall.or(sync.obstacle).or(ahead).or(unchecked);
+        let obstacle = stall.or(sync.obstacle).or(ahead);
         InSync { in_sync: obstacle.is_none(), obstacle, ..sync }
     }
 

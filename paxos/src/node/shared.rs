@@ -125,7 +125,7 @@ impl Shared {
 
     pub(super) fn last_status(&self) -> GroupStatus {
         let halted = self.halted().or_else(|| self.health.reason(Cause::Paused));
-        GroupStatus { halted, ..lock(&self.last_status).clone() }
+        GroupStatus { halted, condition: self.health.condition(), ..lock(&self.last_status).clone() }
     }
 
     /// Counts rejected requests and returns the error for their caller.

@@ -42,6 +42,14 @@ impl FileCheck for FileChecks {
         let passes: Vec<_> = self.0.iter().map(|files| files.scrub()).collect();
         Box::new(passes.into_iter().flatten())
     }
+
+    fn take_lost_checksums(&self) -> bool {
+        self.0.iter().filter(|files| files.take_lost_checksums()).count() > 0
+    }
+
+    fn note_verified(&self) {
+        self.0.iter().for_each(|files| files.note_verified());
+    }
 }
 
 impl Routed {

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     cause::UnavailableCause,
     error::ReadError,
-    host::STANDBY_REFUSAL,
+    host::{Condition, DISPUTE_REFUSAL, STANDBY_REFUSAL},
     node::{Group, Liveness, Read},
     planted::{self, Bug},
     sessions::{Batcher, ClientOptions},
@@ -91,8 +91,14 @@ impl Endpoint for Local {
         self.intake.expect(version);
         Box::pin(async move {
             // The batcher would retry until the deadline.
-            if self.group.awaits_upgrade() {
-                return Err(Error::unavailable(UnavailableCause::Standby, STANDBY_REFUSAL));
+            match self.group.condition() {
+                Condition::Standby { awaits_upgrade: true } => {
+                    return Err(Error::unavailable(UnavailableCause::Standby, STANDBY_REFUSAL));
+                }
+                Condition::Disputed => {
+                    return Err(Error::unavailable(UnavailableCause::Withheld, DISPUTE_REFUSAL));
+                }
+                _ => {}
             }
             let began = self.leaders.now();
             self.session.call(command).await.map_err(|error| self.leaders.explain(began, error.into()))

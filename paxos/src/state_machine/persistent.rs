@@ -73,6 +73,17 @@ pub trait FileCheck: Send + Sync {
     fn scrub(&self) -> Scrub {
         Box::new(core::iter::empty())
     }
+
+    /// Whether the database has had to compute its checksums again since the last call, so that they may cover damage.
+    /// The node then withholds the state until a peer has the same contents. Must be cheap, and must not block.
+    ///
+    /// The first call after a start also returns `true` if [`note_verified`](Self::note_verified) is still missing.
+    fn take_lost_checksums(&self) -> bool {
+        false
+    }
+
+    /// The contents are right, as far as the losses that have been taken are concerned.
+    fn note_verified(&self) {}
 }
 
 /// Each step verifies a small part of a database, and returns the bytes that it has read. The node pauses accordingly.

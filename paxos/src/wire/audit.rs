@@ -23,7 +23,7 @@ use super::{
 use crate::{
     comparison::RowDigests,
     recovery::listing::{Listing, Scope},
-    types::{GroupId, Identity, Slot},
+    types::{GroupId, Identity, NodeId, Slot},
 };
 
 pub(super) const KIND: u8 = 255;
@@ -157,12 +157,15 @@ pub(crate) enum Extension {
     RequestFull,
     Inquire(Inquiry),
     Listed(Listed),
-    /// The sender's state is unusable. The log must reach `needs`, so that a snapshot can replace it.
+    /// The sender's state does not serve. The log must reach `needs`, so that a snapshot can replace it.
     Seek {
         needs: Slot,
         /// A peer whose log ends earlier could catch up only from the sender's state.
         #[serde(default)]
         trimmed: Slot,
+        /// The peer whose state an operator has told the sender to take. Releases up to 0.2.6 ignore it.
+        #[serde(default)]
+        chosen: Option<NodeId>,
     },
     /// The answer to `Seek`.
     Condition {
@@ -265,7 +268,7 @@ impl Outgoing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{ClusterId, NodeId, StorageId};
+    use crate::types::{ClusterId, StorageId};
 
     #[test]
     fn audit_messages_round_trip_in_frames_that_older_releases_route_to_no_group() {

@@ -9,7 +9,7 @@ use crate::{
     divergence::{Shard, start_one_release},
     faults::{elect, faults, restart},
     journal::{FAULTY, Query, TRIGGERS_BUG},
-    on_disk::Damage,
+    on_disk::{Damage, NEEDS_SCANS},
 };
 
 impl Shard<'_> {
@@ -81,14 +81,19 @@ impl Shard<'_> {
         self.resolve().await;
     }
 
-    /// Two replicas differ while the third is away. It returns, perhaps with an empty disk, and copies the wrong one.
+    /// Two replicas differ while the third is away. It returns, perhaps with an empty disk, and copies the wrong one
+    /// unless the difference is known by then.
     pub(crate) async fn copy_votes(&self) {
         let [wrong, right, third] = self.nodes[..] else { return };
         self.cluster.shut_down(third).await;
         elect(self.cluster, self.id, wrong).await;
-        self.rotate(wrong, 1).await.unwrap();
-        self.until_disputed(&[wrong, right]).await;
         self.write_much().await;
+        self.rotate(wrong, 1).await.unwrap();
+        self.write().await;
+        self.save_snapshots().await;
+        if fastrand::u8(..4) == 0 {
+            self.until_disputed(&[wrong, right]).await;
+        }
         if self.cluster.placement().is_none() && fastrand::bool() {
             self.cluster.lose_disk(third).await;
         }
@@ -106,6 +111,8 @@ impl Shard<'_> {
         }
         self.until_disputed(&self.nodes).await;
         self.cluster.shut_down(right).await;
+        // The log grows only if some state serves.
+        self.group(self.nodes[0]).unwrap().keep_state().await.unwrap();
         self.write_much().await;
         self.resolve().await;
     }
@@ -122,14 +129,17 @@ impl Shard<'_> {
         let all = self.cluster.nodes();
         let right = self.nodes[0];
         let others: Vec<_> = all.iter().copied().filter(|node| *node != right).collect();
-        self.deploy(&all, 2).await;
-        self.deploy(&others, FAULTY).await;
         let had_reached_all = fastrand::bool();
-        if had_reached_all {
-            // The rollback has begun before the bug strikes.
-            self.deploy(&[right], FAULTY).await;
-            self.deploy(&[right], 2).await;
-        }
+        let harmless = async {
+            self.deploy(&all, 2).await;
+            self.deploy(&others, FAULTY).await;
+            if had_reached_all {
+                // The rollback has begun before the bug strikes.
+                self.deploy(&[right], FAULTY).await;
+                self.deploy(&[right], 2).await;
+            }
+        };
+        self.never_stopping(&all, harmless).await;
         assert!(
             !self.has_alarm(right, &[AlarmKind::StateDiffers, AlarmKind::StateDisputed]),
             "a false alarm"
@@ -161,6 +171,34 @@ impl Shard<'_> {
         let first = self.nodes.iter().min().unwrap();
         self.cluster.hardware[first].databases.lock().unwrap()[&self.id].lock().unwrap().rotate_ring();
         self.resolve().await;
+    }
+
+    /// An operator adopts a state that no replay gives, and then rebuilds each node as soon as all are in sync.
+    pub(crate) async fn rebuilds_after_adoption(&self) {
+        NEEDS_SCANS.set(true);
+        start_one_release(self.cluster).await;
+        self.cluster.recover().await;
+        self.right.attend();
+        let chosen = self.rotate(self.nodes[0], 1).await.unwrap();
+        self.rotate(self.nodes[1], 2).await.unwrap();
+        self.group(self.nodes[0]).unwrap().differences().await.unwrap();
+        self.until_disputed(&self.nodes).await;
+        for node in &self.nodes[1..] {
+            self.group(*node).unwrap().adopt_state(NodeId(self.nodes[0])).await.unwrap();
+        }
+        let are_in_sync = async || {
+            for node in &self.nodes {
+                self.group(*node)?.in_sync(0).await.in_sync.then_some(())?;
+                assert_eq!(self.rotate(*node, 0).await?, chosen, "node {node} is in sync with another state");
+            }
+            Some(())
+        };
+        eventually("the adoption is confirmed", are_in_sync).await;
+        for node in &self.nodes {
+            self.cluster.lose_disk(*node).await;
+            self.cluster.start_node(*node).await;
+            eventually("the node is rebuilt", are_in_sync).await;
+        }
     }
 
     /// Nothing but a repair makes `agreed` return.

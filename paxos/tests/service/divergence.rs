@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use paxos::{Group, GroupId, NodeId, Read};
+use paxos::{Group, GroupId, NodeId, Read, node::Condition};
 use tokio::time::sleep;
 
 use crate::{
-    MINUTE, SECOND,
+    MILLISECOND, MINUTE, SECOND,
     cluster::{Cluster, eventually},
     faults::{faults, restart},
     journal::Query,
@@ -35,6 +35,8 @@ pub(crate) enum Divergence {
     Unreadable,
     /// Needs a witness.
     DamagedDuringRebuild,
+    /// Needs a database, and a log that is never trimmed.
+    RebuildsAfterAdoption,
 }
 
 impl Divergence {
@@ -73,9 +75,10 @@ impl Divergence {
     async fn inflict(self, shard: &Shard<'_>) {
         match self {
             Self::Outvoted => shard.outvoted().await,
-            Self::Recurring => shard.recurring().await,
+            Self::Recurring => shard.never_stopping(&shard.nodes[1..], shard.recurring()).await,
             Self::WithoutMajority => shard.without_majority().await,
-            Self::FullDisk => shard.full_disk().await,
+            Self::FullDisk => shard.never_stopping(&shard.nodes[1..], shard.full_disk()).await,
+            Self::RebuildsAfterAdoption => shard.rebuilds_after_adoption().await,
             Self::NewInterpreter
             | Self::MixedInterpreters
             | Self::WrongBeforeUpgrade
@@ -151,9 +154,29 @@ impl Shard<'_> {
         self.append(0).await;
     }
 
+    /// Nobody may serve in a dispute.
     pub(crate) async fn append(&self, bytes: usize) {
         let remote = self.cluster.remote(self.id).await;
-        eventually("a call succeeds", async || remote.clone().append(bytes).await.ok()).await;
+        let is_disputed =
+            || self.cluster.replicas(self.id).iter().any(|it| it.condition() == Condition::Disputed);
+        let is_over = async || (remote.clone().append(bytes).await.is_ok() || is_disputed()).then_some(());
+        eventually("a call succeeds", is_over).await;
+    }
+
+    /// Fails the run if one of `nodes` withholds its state during `part`, however briefly.
+    pub(crate) async fn never_stopping(&self, nodes: &[u64], part: impl Future<Output = ()>) {
+        let watch = async {
+            loop {
+                for group in nodes.iter().filter_map(|node| self.group(*node)) {
+                    assert_eq!(group.withheld(), None, "a right replica has stopped: {group:?}");
+                }
+                sleep(2 * MILLISECOND).await;
+            }
+        };
+        tokio::select! {
+            () = watch => {}
+            () = Box::pin(part) => {}
+        }
     }
 
     /// Waits until all replicas serve the same ring.
@@ -216,10 +239,8 @@ impl Shard<'_> {
         self.write().await;
         sleep(30 * SECOND).await;
         for group in self.nodes.iter().map(|node| self.group(*node).unwrap()) {
-            assert!(
-                group.withheld().is_none()
-                    && group.digest_comparison().borrow().as_ref().unwrap().is_disputed
-            );
+            assert_eq!(group.condition(), Condition::Disputed);
+            assert_eq!(self.rotate(group.node().0, 0).await, None);
         }
         let second = self.group(self.nodes[1]).unwrap();
         assert_eq!(second.differences().await.unwrap().sets.len(), 3);

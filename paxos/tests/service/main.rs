@@ -333,6 +333,16 @@ fn two_replicas_and_a_witness_keep_a_leader_and_the_right_state() {
 
 #[test]
 #[ignore = "slow"]
+fn rebuilding_one_node_at_a_time_keeps_an_adopted_state() {
+    for seed in search::seeds(0..3) {
+        let shape =
+            Shape { is_on_disk: true, is_sharded: false, has_short_log: Some(false), ..Shape::of(seed) };
+        run_in(shape, seed, vec![Episode::WrongState(Divergence::RebuildsAfterAdoption)]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn random_disputes_never_lose_the_right_state() {
     for seed in search::seeds(4..6) {
         let mut random = fastrand::Rng::with_seed(!seed);

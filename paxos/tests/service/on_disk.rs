@@ -1,6 +1,7 @@
 //! The journal as a hand-written machine, whose state outlasts its process.
 
 use std::{
+    cell::Cell,
     convert::Infallible,
     io,
     sync::{Arc, Mutex},
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use paxos::{
     Chosen, DigestSource, MachineError, Persistent, Provenance, QueryError, Slot, SnapshotSource,
     StateMachine,
-    comparison::Contents,
+    comparison::{Contents, Digests},
     interpreter::Interpreter,
     typed::{self, Dispatcher, Service, Typed, TypedStateMachine},
 };
@@ -20,6 +21,11 @@ use crate::journal::{Command, Journal, Query};
 
 /// The effect of an `Append` with a text of this length depends on the version of the interpreter.
 pub(crate) const DEPENDS_ON_VERSION: usize = 77;
+
+thread_local! {
+    /// Whether only a scan of the contents shows the order of the ring, in the run on this thread.
+    pub(crate) static NEEDS_SCANS: Cell<bool> = const { Cell::new(false) };
+}
 
 #[derive(Default)]
 pub(crate) struct Database {
@@ -174,6 +180,9 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
 
     /// Only a replica of the same release sees the order of the ring, as with the scan of a database.
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        if NEEDS_SCANS.get() {
+            return Some(Box::new(Digests::new(self.digest()?).incomplete(0)));
+        }
         Typed::new(self.journal.clone()).freeze_digest()
     }
 

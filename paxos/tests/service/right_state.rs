@@ -1,4 +1,5 @@
-//! Knows which replicas have the right state, and fails a run in which the last of them loses it without an operator.
+//! Knows which replicas have the right state, and fails a run in which the last of them loses it without an operator,
+//! or in which two states keep serving although both replicas know that they differ.
 
 use std::{
     cell::{Cell, RefCell},
@@ -6,7 +7,7 @@ use std::{
 };
 
 use paxos::{Group, GroupId, SnapshotStore as _, StateMachine, alarm::AlarmKind};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{MILLISECOND, SECOND, cluster::Cluster, oracle};
 
@@ -38,6 +39,15 @@ async fn mark(group: &Group) -> Option<u64> {
     timeout(SECOND, group.inspect_any(list)).await.ok()?.ok()?
 }
 
+fn do_two_states_serve(serving: &[(Group, u64)]) -> bool {
+    let knows = |one: &Group, other: &Group| {
+        one.digest_comparison().borrow().as_ref().is_some_and(|it| it.different.contains(&other.node()))
+    };
+    serving.iter().any(|(one, mark)| {
+        serving.iter().any(|(other, theirs)| mark != theirs && knows(one, other) && knows(other, one))
+    })
+}
+
 impl<'a> RightState<'a> {
     /// The replicas of `shard` are equal.
     pub(crate) async fn of(cluster: &'a Cluster, shard: GroupId) -> Self {
@@ -59,14 +69,22 @@ impl<'a> RightState<'a> {
 
     /// Never returns.
     pub(crate) async fn watch(&self) {
+        let mut last_in_order = Instant::now();
         loop {
+            let mut serving = Vec::new();
             for group in self.cluster.replicas(self.shard) {
                 let Some(mark) = mark(&group).await else { continue };
+                serving.extend(group.condition().serves().then(|| (group.clone(), mark)));
                 let was_right =
                     self.seen.borrow_mut().insert(group.node().0, mark == self.right) == Some(true);
                 if was_right && !self.seen.borrow().values().any(|is_right| *is_right) {
                     self.check_loss(&group);
                 }
+            }
+            if self.is_attended.get() || !do_two_states_serve(&serving) {
+                last_in_order = Instant::now();
+            } else if last_in_order.elapsed() > 10 * SECOND {
+                oracle::violation("two states serve, although their replicas know that they differ".into());
             }
             sleep(200 * MILLISECOND).await;
         }

@@ -9,6 +9,9 @@ use crate::page_checksums::{Page, Table};
 /// Seeds the hash of the header, so that a file in any other format is computed again.
 const FORMAT: u64 = 1;
 
+/// In the word of the damaged page's number, of which releases up to 0.2.6 read only the lower half.
+const UNVERIFIED: u64 = 1 << 32;
+
 /// Identifies a commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::sql) struct Commit {
@@ -25,6 +28,8 @@ pub(super) struct Header {
     pub(super) checkpoint: Checkpoint,
     /// The last damaged page. It outlives the entries, which are lost if an operator inspects the database.
     pub(super) damaged: Page,
+    /// The entries were discarded, and no peer has confirmed the rows since.
+    pub(super) is_unverified: bool,
 }
 
 /// How far checkpoints have got since the WAL was reset.
@@ -48,14 +53,15 @@ impl Header {
             checkpoint: *[Checkpoint::None, Checkpoint::Started, Checkpoint::Writing]
                 .get(checkpoint as usize)?,
             damaged: Page { number: number as u32, checksum: checksum as u32 },
+            is_unverified: number & UNVERIFIED != 0,
         })
     }
 
     pub(super) fn write(self, table: &Table) -> io::Result<()> {
-        let Self { salt, copied, checkpoint, damaged: Page { number, checksum } } = self;
-        let mut words =
-            [salt, copied.applied, copied.digest, checkpoint as u64, number.into(), checksum.into(), 0]
-                .map(u64::to_le_bytes);
+        let Self { salt, copied, checkpoint, damaged: Page { number, checksum }, is_unverified } = self;
+        let number = u64::from(number) | if is_unverified { UNVERIFIED } else { 0 };
+        let mut words = [salt, copied.applied, copied.digest, checkpoint as u64, number, checksum.into(), 0]
+            .map(u64::to_le_bytes);
         words[6] = xxh64(words[..6].as_flattened(), FORMAT).to_le_bytes();
         table.set_header(words.as_flattened())
     }

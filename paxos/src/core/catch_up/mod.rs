@@ -46,10 +46,22 @@ pub(super) struct CatchUp {
     undecidable: Option<Slot>,
     fetching: Fetching,
     distrust: Option<Distrust>,
-    /// Whether the driver has found the state to be wrong.
-    pub(super) is_withheld: bool,
-    /// Whether that state nevertheless suffices for getting a vote.
+    pub(super) restraint: Restraint,
+    /// Whether a withheld state nevertheless suffices for getting a vote.
     pub(super) is_vouched_for: bool,
+}
+
+/// What the driver's doubts about the state rule out. Each includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+pub(crate) enum Restraint {
+    #[default]
+    None,
+    /// The leader does not promote the replica, or admit its new disk.
+    NoPromotion,
+    NoSnapshots,
+    /// It does not lead either.
+    Withheld,
 }
 
 impl CatchUp {

@@ -1,5 +1,7 @@
 //! What two reports of one round say about their states.
 
+use serde::{Deserialize, Serialize};
+
 use crate::{state_machine::row_digests, wire::audit::Report};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,9 +15,58 @@ pub(super) enum Relation {
     Diverged,
 }
 
+/// How much of two states a comparison has covered, from least to most.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::host) enum Depth {
+    /// Only digests that are [incomplete](crate::comparison::Digests::incomplete).
+    #[default]
+    Digest,
+    /// All values, but not what another release may do differently, such as the order of a collection.
+    Whole,
+    Exact,
+}
+
+/// What a machine's reports in one round cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Coverage {
+    IncompleteDigest,
+    /// An incomplete digest, and a scan of the contents in the strict one.
+    Scan,
+    CompleteDigest,
+}
+
+impl Depth {
+    /// That of two reports that are [equal](Relation::Equal). Equal strict digests count across releases too.
+    pub(super) fn of_match(one: &Report, other: &Report, coverage: Coverage) -> Self {
+        let Some((one, other)) = one.strict.zip(other.strict) else {
+            // Releases up to 0.2.4 can compare no more.
+            return Self::Whole;
+        };
+        match coverage {
+            Coverage::Scan | Coverage::CompleteDigest if one.digest == other.digest => Self::Exact,
+            Coverage::CompleteDigest => Self::Whole,
+            Coverage::Scan | Coverage::IncompleteDigest => Self::Digest,
+        }
+    }
+
+    /// The least that shows the difference between two reports.
+    pub(super) fn of_difference(one: &Report, other: &Report) -> Self {
+        if have_equal_digests(one, other) { Self::Exact } else { Self::Digest }
+    }
+}
+
+fn have_equal_digests(one: &Report, other: &Report) -> bool {
+    row_digests::are_equal((one.digest, one.rows), (other.digest, other.rows))
+}
+
 impl Relation {
+    /// Whether only one of the states may serve. Two releases must serialize the same state alike.
+    pub(super) const fn is_difference(self) -> bool {
+        matches!(self, Self::OtherRelease | Self::Diverged)
+    }
+
     pub(super) fn of(one: &Report, other: &Report) -> Self {
-        let is_equal = row_digests::are_equal((one.digest, one.rows), (other.digest, other.rows));
+        let is_equal = have_equal_digests(one, other);
         if is_same_release(one, other) {
             return if is_equal && one.strict == other.strict { Self::Equal } else { Self::Diverged };
         }

@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    mem,
     time::Duration,
     vec::Vec,
 };
 
 use super::{
-    relation::{Relation, is_same_release},
+    relation::{Coverage, Depth, Relation, is_same_release},
     scans::Scans,
     vote::{History, Reports, Tally, Vote},
 };
@@ -34,8 +35,8 @@ const ROLLOUT_COST_FACTOR: u32 = 10;
 pub(super) struct Verdict {
     pub(super) comparison: DigestComparison,
     pub(super) vote: Vote,
-    /// Whether a peer differs and no majority confirms this state. `None` if more reports are needed.
-    pub(super) is_unconfirmed: Option<bool>,
+    pub(super) difference: Option<Depth>,
+    pub(super) best_match: Option<Depth>,
     /// Whether a peer could compare a scan.
     pub(super) has_same_release: bool,
     /// Whether one with another release differs.
@@ -60,6 +61,8 @@ pub(super) struct Rounds {
     release: Option<u64>,
     pub(super) history: History,
     pub(super) scans: Scans,
+    /// The depth of the comparison that the replica needs for its confirmation, if it does.
+    awaited: Option<Depth>,
     /// When this replica next requests a round; `None` once it is verified.
     request_at: Option<Time>,
     backoff: Duration,
@@ -86,6 +89,7 @@ impl Rounds {
             release: None,
             history,
             scans: Scans::NONE,
+            awaited: None,
             request_at: Some(now.plus(MIN_PAUSE)),
             backoff: MIN_PAUSE,
             // The process may have a new release. One digest costs less than the start has.
@@ -105,8 +109,17 @@ impl Rounds {
         self.differing.len()
     }
 
-    pub(super) const fn is_disputed(&self) -> bool {
-        self.disputed.is_some()
+    pub(super) const fn awaited(&self) -> Option<Depth> {
+        self.awaited
+    }
+
+    /// Requests rounds for as long as a comparison is awaited.
+    pub(super) fn set_awaited(&mut self, now: Time, awaited: Option<Depth>) {
+        match (mem::replace(&mut self.awaited, awaited), awaited) {
+            (None, Some(_)) => self.reverify(now),
+            (Some(_), None) if !self.is_urgent => self.request_at = None,
+            _ => {}
+        }
     }
 
     /// When a request or a round is due. An idle, verified replica has no timer.
@@ -144,7 +157,9 @@ impl Rounds {
     }
 
     pub(super) const fn stop_requesting(&mut self) {
-        self.request_at = None;
+        if self.awaited.is_none() {
+            self.request_at = None;
+        }
         self.is_urgent = false;
     }
 
@@ -184,7 +199,7 @@ impl Rounds {
         let leader = self.leader.filter(|_| self.request_at.is_some_and(|at| at <= now))?;
         self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
         self.request_at = Some(now.plus(self.backoff));
-        Some((leader, self.is_urgent))
+        Some((leader, self.is_urgent || self.awaited.is_some()))
     }
 
     pub(super) fn on_request(&mut self, now: Time, from: NodeId, storage: StorageId, is_urgent: bool) {
@@ -298,10 +313,16 @@ impl Rounds {
 
     /// Judges this replica by the reports so far. Returns `None` until its own report and at least one peer's
     /// have arrived.
-    pub(super) fn evaluate(&mut self, now: Time, round: Round, members: &Membership) -> Option<Verdict> {
+    pub(super) fn evaluate(
+        &mut self,
+        now: Time,
+        (round, coverage): (Round, Coverage),
+        members: &Membership,
+        is_up: impl Fn(NodeId) -> bool,
+    ) -> Option<Verdict> {
         let reports = self.reports(round).filter(|reports| reports.len() > 1)?;
         let (_, own) = *reports.get(&self.own)?;
-        let tally = Tally { own: &own, reports, members };
+        let tally = Tally { node: self.own, own: &own, coverage, reports, members };
         let nodes = |holds: &dyn Fn(&Report) -> bool| -> Vec<NodeId> {
             reports
                 .iter()
@@ -310,16 +331,13 @@ impl Rounds {
                 .collect()
         };
         let relation = |report: &Report| Relation::of(&own, report);
-        let mut all = reports.values().map(|(_, report)| report);
-        let is_decided =
-            all.any(|right| tally.is_quorum(|report| Relation::of(right, report) == Relation::Equal));
-        let vote = tally.vote();
-        // Another release compares less, so it may not see the difference.
-        let is_cleared =
-            tally.is_quorum(|report| is_same_release(&own, report) && relation(report) == Relation::Equal);
+        let is_decided = tally.is_decided();
+        let vote = tally.vote(is_up);
+        let difference = tally.difference();
+        let best_match = tally.best_match();
         let is_agreement = tally.is_agreement();
         let has_diverged = !nodes(&|report| relation(report) == Relation::Diverged).is_empty();
-        let is_confirmed = vote == Vote::Confirmed;
+        let is_confirmed = matches!(vote, Vote::Confirmed(_));
         let has_same_release = !nodes(&|report| is_same_release(&own, report)).is_empty();
         let other_releases = nodes(&|report| !is_same_release(&own, report));
         let equal = nodes(&|report| relation(report) == Relation::Equal);
@@ -335,15 +353,13 @@ impl Rounds {
         {
             self.disputed = None;
         }
-        if is_decided && !self.is_urgent {
+        if is_decided && !self.is_urgent && self.awaited.is_none() {
             self.request_at = None;
         } else if !different.is_empty() && self.request_at.is_none() {
             // Digests differ but the result is undecided, perhaps because a report was lost. Request another
             // round, since an idle group would not start one by itself.
             self.reverify(now);
         }
-        let is_unconfirmed = self.disputed.is_some() || (!is_confirmed && !different.is_empty());
-        let is_unconfirmed = (is_unconfirmed || is_cleared).then_some(is_unconfirmed);
         let do_releases_differ = other_releases.iter().any(|peer| different.contains(peer));
         let comparison = DigestComparison {
             slot: round.slot,
@@ -352,7 +368,7 @@ impl Rounds {
             different,
             is_disputed: self.disputed.is_some(),
         };
-        Some(Verdict { comparison, vote, is_unconfirmed, has_same_release, do_releases_differ })
+        Some(Verdict { comparison, vote, difference, best_match, has_same_release, do_releases_differ })
     }
 }
 
@@ -397,7 +413,7 @@ mod tests {
         for (node, report) in [(1, report(7, 1, 5)), (2, report(8, 2, 5))] {
             audit.on_report(at(5), ROUND, (NodeId(node), StorageId(1)), report, &voters());
         }
-        let verdict = audit.evaluate(at(5), ROUND, &voters()).unwrap();
+        let verdict = audit.evaluate(at(5), (ROUND, Coverage::CompleteDigest), &voters(), |_| true).unwrap();
         assert!(verdict.do_releases_differ && verdict.comparison.different == [NodeId(2)]);
         audit.on_entry(Slot(10));
         assert_eq!(audit.start_at(), Some(at(55)));

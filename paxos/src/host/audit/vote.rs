@@ -1,33 +1,41 @@
-//! The rule for what counts as evidence that a state is wrong; see `paxos/book/operations/divergence.md`.
+//! The rules for which state may serve, and for what counts as evidence that one is wrong; see
+//! `paxos/book/operations/divergence.md`.
 //!
 //! Equal digests may have one cause: a replica has copied the other, both have run a faulty release, or both have loaded a
 //! snapshot that changes their behavior. Each of these needs a restart or a restore. So a vote is *independent* only if the
 //! voter's state has stayed in one process, and has been changed only by the log, since an *agreement*: a round in which all
 //! replicas had the same release and equal states. The empty log is an agreement of those that have applied all of it.
 
-use std::{collections::BTreeMap, vec::Vec};
+use std::{collections::BTreeMap, time::Duration, vec::Vec};
 
-use super::relation::{Relation, is_same_release};
+use super::relation::{Coverage, Depth, Relation, is_same_release};
 use crate::{
     planted::{self, Bug},
     types::{Member, Membership, NodeId, Role, StorageId},
     wire::audit::{Basis, Report, Round},
 };
 
+/// A voter that is up gets this long to decide a difference. If it has missed the round, it needs another one.
+const MIN_WAIT: Duration = Duration::from_secs(5);
+/// It also gets this multiple of the round's cost, which covers the pause between two scans, and the second one.
+pub(super) const WAIT_FACTOR: u32 = 12;
+
 pub(super) type Reports = BTreeMap<NodeId, (StorageId, Report)>;
 
-/// What a round says about this replica's state.
+/// What a round says about this replica's state. A majority is one of the voters with data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::host) enum Vote {
-    /// Reports are missing, or cannot be compared.
+    /// No voter differs, but too few have reported.
     Open,
     /// A majority has this state.
-    Confirmed,
-    /// No other state has a better claim.
+    Confirmed(Depth),
+    /// A voter differs, but those that have yet to report can confirm this state. They get this long.
+    Pending(Duration),
+    /// A voter differs, and no state has a majority.
     Disputed,
     /// A majority has another state, which is no proof for this reason.
     Outvoted(&'static str),
-    /// An independent majority with this release has the state of these nodes.
+    /// An independent quorum with this release has the state of these nodes.
     Refuted(Vec<NodeId>),
 }
 
@@ -65,7 +73,9 @@ impl History {
 
 /// The reports of one round, among them `own`.
 pub(super) struct Tally<'a> {
+    pub(super) node: NodeId,
     pub(super) own: &'a Report,
+    pub(super) coverage: Coverage,
     pub(super) reports: &'a Reports,
     pub(super) members: &'a Membership,
 }
@@ -76,12 +86,19 @@ impl Tally<'_> {
         member.admits(*disk).then_some(report)
     }
 
-    pub(super) fn is_quorum(&self, holds: impl Fn(&Report) -> bool) -> bool {
+    fn is_quorum(&self, holds: impl Fn(&Report) -> bool) -> bool {
         self.members.is_quorum(|voter: &Member| self.report_of(voter).is_some_and(&holds))
     }
 
     fn with_state(&self) -> impl Iterator<Item = &Member> {
         self.members.members.iter().filter(|member| !member.is_witness())
+    }
+
+    /// Whether some state has a majority, so that another round would add nothing.
+    pub(super) fn is_decided(&self) -> bool {
+        let is_equal = |one: &Report, other: &Report| Relation::of(one, other) == Relation::Equal;
+        let mut all = self.reports.values().map(|(_, report)| report);
+        all.any(|right| self.is_majority(|_, report| report.is_some_and(|it| is_equal(right, it))))
     }
 
     /// Learners count too: one may be the only replica that has never run a faulty release.
@@ -91,25 +108,62 @@ impl Tally<'_> {
         self.with_state().all(|member| self.reports.get(&member.node).is_some_and(|(_, it)| agrees(it)))
     }
 
-    pub(super) fn vote(&self) -> Vote {
-        let relation = |report: &Report| Relation::of(self.own, report);
-        if self.is_quorum(|report| relation(report) == Relation::Equal) {
-            return Vote::Confirmed;
+    /// Whether `holds` is true of most voters with data. A new disk's state counts, although it has no vote yet.
+    fn is_majority(&self, holds: impl Fn(NodeId, Option<&Report>) -> bool) -> bool {
+        let report = |voter: &Member| self.reports.get(&voter.node).map(|(_, report)| report);
+        2 * self.voters().filter(|it| holds(it.node, report(it))).count() > self.voters().count()
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.with_state().filter(|member| member.role == Role::Voter)
+    }
+
+    /// The reports of the other voters. Only their states can stop this one, or confirm it without a majority.
+    fn peers(&self) -> impl Iterator<Item = &Report> {
+        self.voters().filter(|voter| voter.node != self.node).filter_map(|voter| self.report_of(voter))
+    }
+
+    fn rivals(&self) -> impl Iterator<Item = &Report> {
+        self.peers().filter(|report| Relation::of(self.own, report).is_difference())
+    }
+
+    /// How well `report` agrees with this state. Another release may be equal to a rival too, and then decides nothing.
+    fn support(&self, report: &Report) -> Option<Depth> {
+        let depth = Depth::of_match(self.own, report, self.coverage);
+        let is_equal = |one: &Report| Relation::of(one, report) == Relation::Equal;
+        (is_equal(self.own) && (depth == Depth::Exact || !self.rivals().any(is_equal))).then_some(depth)
+    }
+
+    /// The depth that it takes to see all differences to other voters, if there are any.
+    pub(super) fn difference(&self) -> Option<Depth> {
+        self.rivals().map(|rival| Depth::of_difference(self.own, rival)).max()
+    }
+
+    pub(super) fn best_match(&self) -> Option<Depth> {
+        self.peers().filter_map(|report| self.support(report)).max()
+    }
+
+    pub(super) fn vote(&self, is_up: impl Fn(NodeId) -> bool) -> Vote {
+        let support = |report: Option<&Report>| self.support(report?);
+        let has_majority = |depth: &Depth| self.is_majority(|_, report| support(report) >= Some(*depth));
+        if let Some(depth) = [Depth::Exact, Depth::Whole, Depth::Digest].into_iter().find(has_majority) {
+            return Vote::Confirmed(depth);
         }
-        let rival = |other: &Report, report: &Report| {
-            relation(report) == Relation::Diverged && Relation::of(other, report) == Relation::Equal
+        let shares = |rival: &Report, report: &Report| {
+            Relation::of(self.own, report).is_difference() && Relation::of(rival, report) == Relation::Equal
         };
-        let mut all = self.reports.values().map(|(_, report)| report);
-        if let Some(other) = all.find(|other| rival(other, other) && self.is_quorum(|it| rival(other, it))) {
-            return self.against(|report| rival(other, report));
+        let wins = |rival: &&Report| self.is_majority(|_, report| report.is_some_and(|it| shares(rival, it)));
+        if let Some(winner) = self.rivals().find(wins) {
+            return self.against(|report| shares(winner, report));
         }
-        let is_compared = |it: &Report| matches!(relation(it), Relation::Equal | Relation::Diverged);
-        let mut voters = self.with_state().filter(|member| member.role == Role::Voter);
-        if voters.all(|voter| self.report_of(voter).is_some_and(is_compared)) {
-            Vote::Disputed
-        } else {
-            Vote::Open
+        if self.difference().is_none() {
+            return Vote::Open;
         }
+        if self.is_majority(|node, report| support(report).is_some() || (report.is_none() && is_up(node))) {
+            let slowest = self.reports.values().map(|(_, report)| report.cost).max().unwrap_or_default();
+            return Vote::Pending(MIN_WAIT.saturating_add(slowest.saturating_mul(WAIT_FACTOR)));
+        }
+        Vote::Disputed
     }
 
     fn against(&self, is_in_majority: impl Fn(&Report) -> bool) -> Vote {
@@ -117,83 +171,134 @@ impl Tally<'_> {
         let is_independent = |it: Basis| {
             it.has_agreed || (it.is_from_start && own.is_from_start) || planted::is(Bug::CopiesAreEvidence)
         };
-        let has_release =
-            |it: &Report| is_same_release(self.own, it) || planted::is(Bug::AnyReleaseIsEvidence);
-        if self.is_quorum(|it| is_in_majority(it) && has_release(it) && it.basis.is_some_and(is_independent))
-        {
+        let has_release = |it: &Report| {
+            is_same_release(self.own, it)
+                || (planted::is(Bug::AnyReleaseIsEvidence)
+                    && Relation::of(self.own, it) == Relation::Diverged)
+        };
+        let is_comparable = |it: &Report| is_in_majority(it) && has_release(it);
+        if self.is_quorum(|it| is_comparable(it) && it.basis.is_some_and(is_independent)) {
             let majority = self.reports.iter().filter(|(_, (_, report))| is_in_majority(report));
             return Vote::Refuted(majority.map(|(node, _)| *node).collect());
         }
-        // Releases up to 0.2.5 report no basis, so their majority may be independent.
-        let may_be_independent =
-            self.is_quorum(|it| is_in_majority(it) && it.basis.is_none_or(is_independent));
-        if !may_be_independent && (own.has_agreed || own.is_from_start) {
-            Vote::Disputed
-        } else if self.is_quorum(|it| is_in_majority(it) && has_release(it)) {
-            Vote::Outvoted("some of them have restarted or taken a snapshot since all replicas last agreed")
+        Vote::Outvoted(if self.is_quorum(is_comparable) {
+            "some of them have restarted or taken a snapshot since all replicas last agreed"
+        } else if self.is_majority(|_, report| report.is_some_and(is_comparable)) {
+            "they are no majority without witnesses or new disks"
         } else {
-            Vote::Outvoted("they run another executable")
-        }
+            "they run another executable"
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::format;
 
     use super::*;
     use crate::wire::audit::Strict;
 
-    /// Parses reports such as `a1 b1+ b2^`, for nodes 1, 2 and so on: the state, the release, and `+` after an agreement, `^`
-    /// from the start, `?` from release 0.2.5, `!` with a digest that is not stable, or `x` from a disk that is not admitted.
-    fn with_tally<T>(reports: &str, look: impl Fn(Tally<'_>) -> T) -> T {
+    /// Parses reports such as `a1 b1+ b2^`, for nodes 1, 2 and so on: the state, the release, and `+` after an
+    /// agreement, `^` from the start, `?` from release 0.2.5, `!` with a digest that is not stable, `~` with another
+    /// strict digest, or `x` from a disk that is not admitted. `-` is a silent voter, `.` one that is down, and `w` a
+    /// witness. A node after `|` is a learner.
+    fn with_tally<T>(own: u64, nodes: &str, look: impl Fn(Tally<'_>) -> T) -> T {
         let parse = |text: &str| {
-            let digest = text.as_bytes()[0].into();
-            let strict = Some(Strict { release: text.as_bytes()[1].into(), digest });
+            let [state, release, ..] = *text.as_bytes() else { return None };
+            let digest = state.into();
+            let strict =
+                Some(Strict { release: release.into(), digest: 2 * digest + u64::from(text.contains('~')) });
             let is_stable = !text.contains('!');
             let plain = Report { digest, is_stable, cost: Duration::ZERO, strict, basis: None, rows: None };
             let signed = plain.with_basis(text.contains('+'), text.contains('^'));
-            (StorageId(1 + u64::from(text.contains('x'))), if text.contains('?') { plain } else { signed })
+            Some((
+                StorageId(1 + u64::from(text.contains('x'))),
+                if text.contains('?') { plain } else { signed },
+            ))
         };
-        let reports: Reports = (1..).map(NodeId).zip(reports.split(' ').map(parse)).collect();
-        let voter = |node| Member { storage: Some(StorageId(1)), ..Member::voter(NodeId(node), "") };
+        let voters = nodes.split('|').next().unwrap().split_whitespace().count() as u64;
+        let nodes = (1..).map(NodeId).zip(nodes.split([' ', '|']).filter(|text| !text.is_empty()));
+        let reports: Reports = nodes.clone().filter_map(|(node, text)| Some((node, parse(text)?))).collect();
+        let member = |(node, text): (NodeId, &str)| Member {
+            storage: Some(if text == "w" { StorageId(1).to_witness() } else { StorageId(1) }),
+            role: if node.0 > voters { Role::Learner } else { Role::Voter },
+            ..Member::voter(node, "")
+        };
         look(Tally {
-            own: &reports[&NodeId(1)].1,
+            node: NodeId(own),
+            own: &reports[&NodeId(own)].1,
+            coverage: Coverage::CompleteDigest,
             reports: &reports,
-            members: &Membership::new([1, 2, 3].map(voter)),
+            members: &Membership::new(nodes.map(member)),
         })
     }
 
+    fn vote(own: u64, nodes: &str) -> Vote {
+        let is_up = |node: NodeId| nodes.split(' ').nth(node.0 as usize - 1) != Some(".");
+        with_tally(own, nodes, |tally| tally.vote(is_up))
+    }
+
     #[test]
-    fn only_an_independent_majority_with_the_same_release_refutes_a_state() {
-        for (reports, expected, situation) in [
+    fn a_majority_stops_a_state_and_only_an_independent_one_with_the_same_release_refutes_it() {
+        for (nodes, expected, situation) in [
             ("a1+ b1+ b1+", "Refuted", "a flipped bit"),
             ("a1 b1+ b1+", "Refuted", "a restart with a wrong setting"),
             ("a1^! b1^! b1^!", "Refuted", "a wrong setting in a new cluster"),
-            ("a1+ b1+ b1", "Disputed", "node 3 has copied node 2"),
-            ("a1^ b1 b1", "Disputed", "nodes 2 and 3 were rolled back"),
-            ("a1+ b2 b2", "Disputed", "nodes 2 and 3 run a faulty release"),
-            ("a1+ b1^ b1^", "Disputed", "nodes 2 and 3 compute other results from the same log"),
+            ("a1+ b1+ b1", "Outvoted", "node 3 has copied node 2"),
+            ("a1^ b1 b1", "Outvoted", "nodes 2 and 3 were rolled back"),
+            ("a1+ b2 b2", "Outvoted", "nodes 2 and 3 run a faulty release"),
+            ("a1+ b1^ b1^", "Outvoted", "nodes 2 and 3 compute other results from the same log"),
             ("a2 b2 b2", "Outvoted", "the faulty release has reached all nodes"),
             ("a2 b2^ b2^", "Outvoted", "likewise, and nodes 2 and 3 have replayed the log with it"),
             ("a2 b1+ b1+", "Outvoted", "the first node of a rollout"),
             ("a2^ b1? b1?", "Outvoted", "the first node of an upgrade from 0.2.5"),
-            ("a2! b1+! b1+!", "Open", "another release may serialize differently"),
-            ("a1+ a1 b1+", "Confirmed", "it is in the majority"),
+            ("a2! b1+! b1+!", "Outvoted", "the first node of a rollout, without stable digests"),
+            ("a1+ b1+ b1+x", "Outvoted", "the third disk is not admitted"),
+            ("a1+ b1+ b1+ w w", "Outvoted", "two replicas are no quorum of five"),
+            ("a1+ a1 b1+", "Confirmed(Exact)", "it is in the majority"),
+            ("a1+ a1 b1+ w w", "Confirmed(Exact)", "witnesses have no say"),
+            ("a1+ a2~ b1+", "Confirmed(Whole)", "another release is equal"),
+            ("a1+ a1~ a2", "Confirmed(Exact)", "another release has the same order"),
+            ("a1~ a1 a2", "Disputed", "another release is equal to both, but has the other order"),
             ("a1+ b1+ c1+", "Disputed", "no majority"),
-            ("a1+ b1+", "Open", "the third voter is silent"),
-            ("a1+ b1+ b1+x", "Open", "the third disk is not admitted"),
-            ("a1+ b1+ c1+ b1+", "Disputed", "node 4 is not a member"),
+            ("a1+ b1+ w", "Disputed", "two replicas and a witness"),
+            ("a1+ b1+ .", "Disputed", "the third voter is down"),
+            ("a1+ b1+ -", "Pending", "the third voter has yet to report"),
+            ("a1+ b1+ c1+ | b1+", "Disputed", "a learner decides nothing"),
+            ("a1+ . . | b1+", "Open", "a learner stops no voter"),
+            ("a1+ b1x w", "Open", "nor does a disk that is not admitted"),
         ] {
-            let vote = with_tally(reports, |tally| tally.vote());
-            assert!(std::format!("{vote:?}").starts_with(expected), "{situation}: {vote:?}");
+            let vote = vote(1, nodes);
+            assert!(format!("{vote:?}").starts_with(expected), "{situation}: {vote:?}");
+        }
+    }
+
+    #[test]
+    fn at_most_one_state_is_confirmed() {
+        let kinds = ["a1", "a1~", "a2", "a2~", "b1", "b2", "-"];
+        for index in 0..kinds.len().pow(4) {
+            let all = [0, 1, 2, 3].map(|place| kinds[index / kinds.len().pow(place) % kinds.len()]);
+            for nodes in [&all[..2], &all[..3], &all] {
+                let text = nodes.join(" ");
+                let is_confirmed = |(own, kind): &(u64, &&str)| {
+                    **kind != "-" && matches!(vote(*own, &text), Vote::Confirmed(_))
+                };
+                let confirmed: Vec<_> = (1..).zip(nodes).filter(is_confirmed).map(|(own, _)| own).collect();
+                for own in &confirmed {
+                    let differs = |tally: Tally<'_>| {
+                        let report = |peer: &u64| &tally.reports[&NodeId(*peer)].1;
+                        confirmed.iter().any(|peer| Relation::of(tally.own, report(peer)).is_difference())
+                    };
+                    assert!(!with_tally(*own, &text, differs), "{text}: {confirmed:?}");
+                }
+            }
         }
     }
 
     #[test]
     fn an_agreement_needs_every_replica_and_one_release() {
-        let found = ["a1 a1 a1", "a1 a1", "a1 a1 a2", "a1 a1 b1"]
-            .map(|it| with_tally(it, |tally| tally.is_agreement()));
+        let found = ["a1 a1 a1", "a1 a1 -", "a1 a1 a2", "a1 a1 b1"]
+            .map(|it| with_tally(1, it, |tally| tally.is_agreement()));
         assert_eq!(found, [true, false, false, false]);
     }
 
@@ -203,7 +308,7 @@ mod tests {
         history.note_agreement(false);
         let round = Round { slot: crate::Slot(1), nonce: 0 };
         let has_agreed =
-            |round| with_tally("a1", |tally| history.sign(round, *tally.own).basis.unwrap().has_agreed);
+            |round| with_tally(1, "a1", |tally| history.sign(round, *tally.own).basis.unwrap().has_agreed);
         assert_eq!([round, round.full()].map(has_agreed), [true, false]);
     }
 }

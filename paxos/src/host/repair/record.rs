@@ -1,4 +1,4 @@
-//! Remembers through a restart that the state is wrong or disputed, and that a vote has replaced one.
+//! Remembers through a restart that the state is wrong, disputed or unconfirmed, and that a vote has replaced one.
 
 use std::{
     format,
@@ -9,8 +9,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::{state::Record, trust::Trust};
 use crate::{
     host::{
+        audit::Depth,
         context::Context,
         io::Io,
         job::{Job, JobKind},
@@ -29,9 +31,21 @@ pub(super) struct Saved {
     /// The whole record of release 0.2.5, which ignores a record without these fields.
     #[serde(flatten)]
     pub(super) finding: Option<Finding>,
-    pub(super) suspension: Option<Suspension>,
-    pub(super) is_disputed: bool,
+    suspension: Option<Suspension>,
+    is_disputed: bool,
     pub(super) replaced: Option<Replaced>,
+    /// Releases up to 0.2.6 ignore this and `needs`, and serve unless the state is outvoted.
+    doubt: Option<Doubt>,
+    needs: Depth,
+}
+
+/// The kinds of [`Trust`] that the other fields do not imply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Doubt {
+    Unconfirmed,
+    Disputed,
+    Chosen { is_outvoted: bool },
+    Abandoned,
 }
 
 /// Why the state is to be replaced.
@@ -68,10 +82,10 @@ pub(super) struct Aside {
 
 /// Why the state is withheld without proof that it is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Suspension {
-    pub(super) why: String,
+struct Suspension {
+    why: String,
     /// Only a full round has shown the difference, so only such a round can end it.
-    pub(super) needs_full: bool,
+    needs_full: bool,
 }
 
 /// The replacements that no operator has dismissed.
@@ -119,6 +133,40 @@ impl Replaced {
 }
 
 impl Saved {
+    pub(super) fn new(trust: &Trust, finding: Option<Finding>, replaced: Option<Replaced>) -> Self {
+        let needs = trust.needs();
+        let suspension = match trust {
+            Trust::Outvoted { why, .. } => {
+                Some(Suspension { why: why.clone(), needs_full: needs > Depth::Digest })
+            }
+            _ => None,
+        };
+        let doubt = match *trust {
+            Trust::Unconfirmed => Some(Doubt::Unconfirmed),
+            Trust::Disputed { .. } => Some(Doubt::Disputed),
+            Trust::Chosen { is_outvoted, .. } => Some(Doubt::Chosen { is_outvoted }),
+            Trust::Abandoned => Some(Doubt::Abandoned),
+            // The database itself remembers that it is unverified.
+            Trust::Confirmed | Trust::Unverified | Trust::Challenged { .. } | Trust::Outvoted { .. } => None,
+        };
+        Self { finding, suspension, is_disputed: trust.has_differed(), replaced, doubt, needs }
+    }
+
+    pub(super) fn trust(&self) -> Trust {
+        let needs = self.needs;
+        if let Some(Suspension { why, needs_full }) = self.suspension.clone() {
+            return Trust::Outvoted { needs: if needs_full { needs.max(Depth::Whole) } else { needs }, why };
+        }
+        match self.doubt {
+            Some(Doubt::Unconfirmed) => Trust::Unconfirmed,
+            Some(Doubt::Disputed) => Trust::Disputed { needs },
+            Some(Doubt::Chosen { is_outvoted }) => Trust::Chosen { needs, is_outvoted },
+            Some(Doubt::Abandoned) => Trust::Abandoned,
+            None if self.is_disputed => Trust::Challenged { needs, until: None },
+            None => Trust::Confirmed,
+        }
+    }
+
     /// May block. Without a record, the first comparison finds the fault again.
     fn read(store: &dyn SnapshotStore, group: GroupId) -> Option<Self> {
         let records = store.metadata()?;
@@ -157,22 +205,18 @@ impl RepairRecord {
         Self { saved: saved.unwrap_or_default(), metadata, progress: Arc::default() }
     }
 
-    pub(super) fn has_store(&self) -> bool {
-        self.metadata.has_store()
-    }
-
-    pub(super) fn has_failed(&self) -> bool {
-        lock(&self.progress).has_failed
-    }
-
-    /// Whether the last [`save`](Self::save) is durable.
-    pub(super) fn is_current(&self) -> bool {
-        let progress = lock(&self.progress);
-        progress.unsaved.is_none() && !progress.is_writing && !progress.has_failed
+    /// That of the last [`save`](Self::save).
+    pub(super) fn progress(&self) -> Record {
+        match *lock(&self.progress) {
+            _ if !self.metadata.has_store() => Record::NoStore,
+            Progress { has_failed: true, .. } => Record::Failed,
+            Progress { unsaved: None, is_writing: false, .. } => Record::Durable,
+            _ => Record::Pending,
+        }
     }
 
     pub(super) fn save<I: Io>(&mut self, cx: &mut Context<'_, I>, saved: Saved) {
-        if self.saved == saved && !self.has_failed() {
+        if self.saved == saved && self.progress() != Record::Failed {
             return;
         }
         self.saved = saved;
@@ -222,6 +266,42 @@ mod tests {
         let saved = Saved::decode(&encode(&Some(released()))).unwrap();
         assert_eq!((saved.finding, saved.suspension.unwrap().why), (None, "it differed".into()));
         assert_eq!(Saved::decode(&encode(&None::<Released>)).unwrap_or_default(), Saved::default());
+    }
+
+    #[test]
+    fn a_restart_keeps_every_doubt() {
+        let needs = Depth::Exact;
+        for trust in [
+            Trust::Confirmed,
+            Trust::Unconfirmed,
+            Trust::Challenged { needs, until: None },
+            Trust::Disputed { needs },
+            Trust::Outvoted { needs, why: "it differed".into() },
+            Trust::Chosen { needs, is_outvoted: true },
+            Trust::Abandoned,
+        ] {
+            assert_eq!(Saved::decode(&encode(&Saved::new(&trust, None, None))).unwrap().trust(), trust);
+        }
+    }
+
+    /// What release 0.2.6 stores while it has no finding.
+    #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct WithoutDoubts {
+        suspension: Option<Suspension>,
+        is_disputed: bool,
+        replaced: Option<Replaced>,
+    }
+
+    #[test]
+    fn a_dispute_outlasts_an_upgrade_and_a_rollback() {
+        let disputed = WithoutDoubts { is_disputed: true, ..WithoutDoubts::default() };
+        let saved = Saved::new(&Trust::Disputed { needs: Depth::Digest }, None, None);
+        assert_eq!(decode::<WithoutDoubts>(&encode(&saved)).as_ref(), Some(&disputed));
+        assert!(Saved::decode(&encode(&disputed)).unwrap().trust().has_differed());
+
+        let suspension = Some(Suspension { why: "it differed".into(), needs_full: true });
+        let outvoted = Saved::decode(&encode(&WithoutDoubts { suspension, ..disputed })).unwrap();
+        assert_eq!(outvoted.trust(), Trust::Outvoted { needs: Depth::Whole, why: "it differed".into() });
     }
 
     #[test]

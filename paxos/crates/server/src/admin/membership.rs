@@ -7,9 +7,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use paxos::{
-    Change, ChangeError, ChangeRejection, Group, Membership, NodeId, ReadError, Role, node::Condition,
-};
+use paxos::{Change, ChangeError, ChangeRejection, Group, Membership, NodeId, ReadError, Role};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -206,8 +204,7 @@ async fn change_group(
     loop {
         // The local membership must include every change that has been acknowledged. A replica that refuses
         // reads leaves that check to the leader, which compares the version.
-        let may_be_stale =
-            matches!(replica.condition(), Condition::Withheld | Condition::Standby { awaits_upgrade: true });
+        let may_be_stale = replica.withheld().is_some() || replica.awaits_upgrade();
         if !may_be_stale
             && let Err(error) =
                 timeout_at(deadline, replica.read_barrier()).await.unwrap_or(Err(ReadError::Expired))

@@ -115,22 +115,11 @@ fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Opt
     // A few slots can take long to replay, and every read waits for them.
     let max_lag = if group.applied < replica.recovered_upto() { 0 } else { MAX_READY_LAG_SLOTS };
     let obstacle = replica.in_sync_at(group, max_lag).obstacle;
-    let why = match (obstacle, replica.condition()) {
-        (None | Some(Obstacle::LostState), Condition::Withheld) => "it withholds its state",
-        (None | Some(Obstacle::LostState), Condition::Standby { awaits_upgrade: false }) => {
-            "it is on standby"
-        }
-        (Some(obstacle), _) => return Some(describe(local.program, &obstacle)),
-        (None, Condition::Waiting) => "it waits for its disk or a lock",
-        // The condition is newer than the status.
-        (None, condition) if !condition.may_be_ready() => "it has just stopped serving",
-        (None, _) => {
-            return stalled(local.program, replica)
-                .or_else(|| unreachable_leader(local, &group.replica))
-                .or_else(|| pending_admission(local, &group.replica));
-        }
-    };
-    Some(why.into())
+    obstacle
+        .map(|obstacle| describe(local.program, &obstacle))
+        .or_else(|| stalled(local.program, replica))
+        .or_else(|| unreachable_leader(local, &group.replica))
+        .or_else(|| pending_admission(local, &group.replica))
 }
 
 fn stalled(program: Program, replica: &Group) -> Option<String> {
@@ -192,6 +181,22 @@ fn describe(program: Program, obstacle: &Obstacle) -> String {
         Obstacle::AheadOfLog(slot) => format!("its data is at slot {slot}, which the log has not reached"),
         Obstacle::NoLeader => "it knows no leader".into(),
         Obstacle::Behind { lag_slots } => format!("it has {lag_slots} slots to apply"),
+        Obstacle::Condition(condition) => describe_condition(*condition).into(),
         other => format!("{other:?}"),
+    }
+}
+
+/// The condition's alarm has the details.
+const fn describe_condition(condition: Condition) -> &'static str {
+    match condition {
+        Condition::Unconfirmed => "its data has not been compared with another node's yet",
+        Condition::Waiting => "it waits for its disk or a lock",
+        Condition::Unverified => "it withholds its state until its rows have been compared",
+        Condition::Disputed => "its state is disputed",
+        Condition::Standby { .. } => "it is on standby",
+        Condition::Withheld => "it withholds its state",
+        Condition::Copied => "it runs on copied files, and waits for the other voters",
+        Condition::FilesLost => "it has lost its files",
+        _ => "it has stopped serving",
     }
 }

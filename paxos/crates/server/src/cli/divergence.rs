@@ -63,10 +63,14 @@ impl Replicas {
         first.call(Action::Diff).await
     }
 
-    /// Replaces one replica at a time, so that the others keep serving. Returns those that it has replaced.
+    async fn keep(&self, donor: NodeId) -> Result<Vec<Outcome>> {
+        Client { force: true, ..self.at(donor)?.clone() }.call(Action::Adopt { donor }).await
+    }
+
+    /// Replaces one replica at a time, so that the others keep voting. Returns those that it has replaced.
     async fn adopt(&self, donor: NodeId, force: bool) -> Result<Vec<NodeId>> {
-        if force && let Ok(node) = self.at(donor) {
-            Client { force, ..node.clone() }.call::<Vec<Outcome>>(Action::Adopt { donor }).await?;
+        if force && self.at(donor).is_ok() {
+            self.keep(donor).await?;
         }
         let mut replaced = Vec::new();
         let mut retries = 0..30;
@@ -86,13 +90,24 @@ impl Replicas {
             {
                 continue;
             }
+            let is_donor = found.sets.concat().contains(&donor) && !found.withheld.contains(&donor);
+            // Without a majority, only this makes the donor serve.
+            if is_donor && replaced.is_empty() && (found.sets.len() > 1 || !found.missing.is_empty()) {
+                self.keep(donor).await?;
+            }
             if found.sets.len() == 1 && replaced.is_empty() && repairs.is_some_and(|(_, count)| count > 0) {
                 return Err(Failure::error(format!(
                     "the replicas are equal, but a repair has replaced the state that node {donor} had; 'backup save --replaced' recovers it"
                 )));
             }
             if found.sets.len() == 1 {
-                return check_complete(&found).map(|()| replaced);
+                let partly = |failure| {
+                    Failure::error(format!(
+                        "the state of node {donor} is chosen, but {failure}; repeat this when it is back"
+                    ))
+                };
+                let checked = check_complete(&found).map(|()| replaced);
+                return if is_donor { checked.map_err(partly) } else { checked };
             }
             if found.withheld.contains(&donor) {
                 // A replica on standby needs a moment to be confirmed.

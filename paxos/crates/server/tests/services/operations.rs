@@ -106,6 +106,8 @@ fn damage_is_repaired_and_an_operator_chooses_among_three_different_databases() 
     let status = || cluster.run(&cluster.remote("status"));
     eventually("the replicas differ", || status().1.replace('\n', " "));
     assert_ne!(status().0, 0);
+    (1..=3).for_each(|node| _ = eventually("member adopt", || cluster.get(node, "/stock/nails")));
+    cluster.admin("backup save disputed.backup");
     eventually("node 3: 'nailb', 9", || cluster.run(&cluster.remote("member diff")).1);
     for command in ["member diff", "member adopt 3"] {
         cluster.expect(&cluster.remote(command).replace("--password-file password", ""), 1, "password");
@@ -158,6 +160,42 @@ fn an_operator_chooses_an_outvoted_database_and_dismisses_one_that_a_vote_has_re
     assert!(replaced[0] == replaced[1] && cluster.path("2/snapshots/group-1/replaced-again").exists());
     assert!(cluster.admin("member dismiss 2").contains("is dismissed"));
     assert!(!status(&cluster).contains("member dismiss"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_database_without_its_checksums_serves_only_after_a_comparison_or_an_adoption() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::secure("orders");
+    sqlite(&cluster.path("shop.db"), SHOP);
+    cluster.bootstrap("--import shop.db");
+    let lose_checksums = |cluster: &Cluster, node| {
+        fs::remove_file(cluster.path(&format!("{node}/orders.db-tmp/checksums"))).unwrap();
+    };
+    // On every node at once.
+    (1..=3).for_each(|node| cluster.stop(node));
+    (1..=3).for_each(|node| lose_checksums(&cluster, node));
+    (1..=3).for_each(|node| cluster.start(node, ""));
+    (1..=3).for_each(|node| _ = eventually("9 200", || cluster.get(node, "/stock/nails")));
+
+    // Without a peer, and through a restart that finds valid checksums.
+    rename_in_file(&mut cluster, 3, "nails", "naila");
+    (1..=2).for_each(|node| cluster.stop(node));
+    lose_checksums(&cluster, 3);
+    for _ in 0..2 {
+        cluster.start(3, "");
+        eventually("member adopt", || cluster.get(3, "/stock/naila"));
+        cluster.stop(3);
+    }
+    (1..=3).for_each(|node| cluster.start(node, ""));
+    eventually("proves nothing", || {
+        assert!(!cluster.get(3, "/stock/naila").ends_with("200"));
+        cluster.run(&cluster.remote("status")).1.replace('\n', " ")
+    });
+    cluster.admin("member adopt 1");
+    (1..=3).for_each(|node| _ = eventually("9 200", || cluster.get(node, "/stock/nails")));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 use paxos::{
     NodeId,
     alarm::AlarmKind,
+    node::Condition,
     service::Machine,
     typed::{Service, TypedStateMachine},
 };
@@ -88,13 +89,15 @@ fn alarm<S: Service>(cluster: &Cluster<S>, node: u64, kind: AlarmKind) -> Option
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_release_raises_an_alarm_only_if_its_state_differs() {
+async fn another_release_stops_and_raises_an_alarm_only_if_its_state_differs() {
     for (items, differs) in [(10, false), (11, true)] {
         let mut cluster = Cluster::start(stock::<false>(10)).await;
         cluster.stop_comparing();
         let upgraded = cluster.restart_with(3, move |_| Ok(Machine::new(stock::<true>(items)))).await;
         sleep(Duration::from_secs(5)).await;
-        assert!(upgraded.group().metrics().digests.get() > 0 && upgraded.group().withheld().is_none());
+        assert!(upgraded.group().metrics().digests.get() > 0);
+        assert_eq!(upgraded.group().withheld().is_some(), differs);
+        assert_eq!(cluster.replica(1).handle().query(&0).await, Ok(0));
         let text = alarm(&cluster, 1, AlarmKind::StateDiffers);
         assert_eq!(text.map(|text| text.contains("stop the rollout")), differs.then_some(true));
     }
@@ -175,11 +178,62 @@ async fn an_outvoted_state_stays_withheld_through_a_restart_and_a_failed_adoptio
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outvoted_replica_serves_again_once_no_majority_is_against_it() {
-    let cluster = with_suspended_third_node().await;
+async fn without_a_majority_no_replica_answers_until_a_state_is_adopted() {
+    let mut cluster = with_suspended_third_node().await;
     cluster.replica(2).handle().query(&1).await.unwrap();
+    cluster.replica(2).group().save_snapshot().await.unwrap();
     cluster.handle().call(&()).await.unwrap();
     sleep(Duration::from_secs(20)).await;
-    assert_eq!(cluster.replica(3).handle().query(&0).await, Ok(5));
-    assert!(alarm(&cluster, 3, AlarmKind::StateDisputed).is_some());
+    cluster.restart(1).await;
+    for node in 1..=3 {
+        let handle = cluster.replica(node).handle();
+        for error in [handle.query(&0).await.unwrap_err(), handle.call(&()).await.unwrap_err()] {
+            assert!(error.to_string().contains("member adopt"), "{error}");
+        }
+        assert!(alarm(&cluster, node, AlarmKind::StateDisputed).is_some());
+    }
+    sleep(Duration::from_secs(20)).await;
+    for node in [1, 2] {
+        cluster.replica(node).group().adopt_state(NodeId(3)).await.unwrap();
+    }
+    sleep(Duration::from_secs(20)).await;
+    for node in 1..=3 {
+        assert_eq!(cluster.replica(node).handle().query(&0).await, Ok(5));
+        assert!(cluster.replica(node).group().in_sync(0).await.in_sync);
+    }
+}
+
+/// Nodes 1 and 3 differ, and node 2 is down.
+async fn with_a_tie() -> Cluster<Stock<true>> {
+    let mut cluster = Cluster::start(stock(10)).await;
+    cluster.stop_comparing();
+    sleep(Duration::from_secs(20)).await;
+    cluster.kill(2).await;
+    cluster.replica(3).handle().query(&5).await.unwrap();
+    cluster.replica(1).handle().call(&()).await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!([1, 3].map(|node| cluster.replica(node).group().condition()), [Condition::Disputed; 2]);
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_returns_ends_a_tie_without_an_operator() {
+    let mut cluster = with_a_tie().await;
+    cluster.restart(2).await;
+    sleep(Duration::from_secs(20)).await;
+    for node in [1, 2] {
+        assert_eq!(cluster.replica(node).handle().query(&0).await, Ok(0));
+    }
+    assert_ne!(cluster.replica(3).handle().query(&0).await, Ok(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chosen_state_serves_without_a_majority_even_after_a_restart() {
+    let mut cluster = with_a_tie().await;
+    cluster.replica(1).group().keep_state().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    cluster.restart(1).await;
+    sleep(Duration::from_mins(5)).await;
+    assert_eq!(cluster.replica(1).handle().query(&0).await, Ok(0));
+    assert_eq!(cluster.replica(3).group().condition(), Condition::Disputed);
 }
