@@ -170,6 +170,24 @@ impl Cluster {
         }
     }
 
+    /// Whether the members are the initial ones, and would bootstrap with `--cluster` on empty disks.
+    pub(super) fn has_first_flags(&self) -> bool {
+        let plan = &self.world.plan;
+        let state = lock(&self.state);
+        !plan.has(Feature::Automatic)
+            && self.urls.restore.is_none()
+            && state.members.iter().copied().eq(1..=plan.voters)
+            && state.joining.is_disjoint(&state.members)
+    }
+
+    /// Gives a stopped node another disk, and returns the one that it had.
+    pub(super) fn swap_disk(&self, node: u64, disk: Arc<Disk>) -> Arc<Disk> {
+        self.world.event(format_args!("node {node} gets another disk"));
+        let before = self.disk(node);
+        lock(&self.state).disks.insert(node, disk);
+        before
+    }
+
     /// Gives an initial member the flags of its first start again.
     pub(super) fn reuse_first_flags(&self, node: u64) {
         lock(&self.state).joining.remove(&node);

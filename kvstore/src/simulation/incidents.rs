@@ -1,7 +1,7 @@
 //! Faults and operations that involve an operator, who follows the manual. Each of them leaves all members
 //! running, and the data must survive it.
 
-use std::fs;
+use std::{fs, sync::Arc};
 
 use futures_util::future::join_all;
 use kvstore_blobs::ids;
@@ -81,7 +81,10 @@ const fn risks_a_copy(incident: Incident) -> bool {
 async fn cause(cluster: &Cluster, archive: &Archive, incident: Incident) -> Result<(), String> {
     match incident {
         Incident::Outage => outage(cluster).await,
-        Incident::WipedDisks => wipe_disks(cluster).await?,
+        Incident::WipedDisks => {
+            mount_disks_late(cluster).await?;
+            wipe_disks(cluster).await?;
+        }
         Incident::DamagedValues => damage_values(cluster).await?,
         Incident::FullDisks => fill_disks(cluster).await,
         Incident::Replacement if cluster.world.plan.has(Feature::Automatic) => lose_machine(cluster).await?,
@@ -114,6 +117,31 @@ async fn outage(cluster: &Cluster) {
         pause(0..if fastrand::bool() { 100 } else { 4_000 }).await;
         cluster.start_node(node);
     }
+}
+
+/// After a power failure, a majority starts before its disks are mounted. It must not bootstrap another cluster.
+async fn mount_disks_late(cluster: &Cluster) -> Result<(), String> {
+    let members = cluster.shuffled_members();
+    if members.len() < 3 || !cluster.has_first_flags() || fastrand::bool() {
+        return Ok(());
+    }
+    cluster.wait_until_ready().await?;
+    join_all(members.iter().map(|node| cluster.stop_node(*node, Stop::Kill))).await;
+    let early = &members[..=members.len() / 2];
+    let unmount = |node: &u64| cluster.swap_disk(*node, Arc::new(cluster.disk(*node).replacement()));
+    let disks: Vec<_> = early.iter().map(unmount).collect();
+    early.iter().for_each(|node| cluster.start_node(*node));
+    pause(3_000..5_000).await;
+    for program in early.iter().filter_map(|node| cluster.processes.running(*node)) {
+        if program.groups().iter().any(|group| group.leader().borrow().is_some()) {
+            return Err("nodes without their disks have elected a leader".into());
+        }
+    }
+    join_all(early.iter().map(|node| cluster.stop_node(*node, Stop::any()))).await;
+    early.iter().zip(disks).for_each(|(node, disk)| _ = cluster.swap_disk(*node, disk));
+    members.iter().for_each(|node| cluster.start_node(*node));
+    cluster.world.reach("a majority starts without its disks");
+    Ok(())
 }
 
 /// Nodes return with empty disks, each as soon as the previous one is ready.

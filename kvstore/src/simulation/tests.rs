@@ -29,6 +29,9 @@ const SITUATIONS: &[(&str, Filter)] = &[
     ("all nodes are down", |plan| plan.incidents.contains(&Incident::Outage)),
     ("the network is partitioned", |plan| plan.disturbances.contains(&Disturbance::Partition)),
     ("a node is rebuilt", |plan| plan.incidents.contains(&Incident::WipedDisks)),
+    ("a majority starts without its disks", |plan| {
+        plan.incidents.contains(&Incident::WipedDisks) && !plan.has(Automatic) && !plan.has(Restore)
+    }),
     ("a snapshot chunk is fetched", |plan| plan.incidents.contains(&Incident::WipedDisks)),
     ("a value store is repaired", |plan| plan.incidents.contains(&Incident::DamagedValues)),
     ("a write finds the disk full", |plan| plan.incidents.contains(&Incident::FullDisks)),

@@ -5,7 +5,9 @@ use std::{
     process::{Child, Stdio},
 };
 
-use kvstore_testkit::{Cluster, HOST, Processes, eventually, free_ports, kvstore, run, signal, wait_for_end};
+use kvstore_testkit::{
+    Cluster, HOST, Processes, eventually, free_ports, http, kvstore, run, signal, wait_for_end,
+};
 
 /// Runs a CLI subcommand against `node`. Returns the exit code and the combined stdout and stderr.
 fn run_cli(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
@@ -236,43 +238,119 @@ fn records_disks(cluster: &Cluster, node: usize, count: usize) {
 }
 
 #[test]
-fn two_wiped_nodes_of_three_serve_and_warn_that_the_third_may_hold_data() {
-    let mut cluster = Cluster::start(3, &[]);
+fn two_nodes_of_three_that_start_without_their_disks_wait_and_say_for_whom() {
+    let mut cluster = Cluster::start(3, &["--groups", "2"]);
     write(&cluster, 1, "before");
     records_disks(&cluster, 3, 3);
     for node in 1..=3 {
         assert!(cluster.terminate(node).success());
     }
     for node in [1, 2] {
-        std::fs::remove_dir_all(cluster.data_dir(node)).expect("the directory is removed");
+        unmount(&cluster, node);
         cluster.start_node(node);
     }
-    // The two wiped nodes are indistinguishable from nodes that start for the first time, so they bootstrap a
-    // new cluster and accept writes.
-    write(&cluster, 1, "after");
     for node in [1, 2] {
-        eventually("the node warns about possible data loss", || {
-            let status = cluster.status(node).map_err(|error| error.to_string())?;
-            let alarms = status["alarms"].to_string();
-            let is_reported = [alarms, cluster.log(node)]
-                .iter()
-                .all(|text| text.contains("that data exists only on node 3"));
-            if is_reported { Ok(()) } else { Err(status.to_string()) }
+        eventually("the node says that it waits only for node 3", || {
+            let reply =
+                http::get(cluster.http[node - 1], "/readyz?verbose").map_err(|error| error.to_string())?;
+            let is_logged = cluster.log(node).contains(&format!("waits for node 3 at {}", cluster.peer(3)));
+            let is_shown = reply.status == 503 && reply.body.contains("waits for node 3");
+            if is_logged && is_shown { Ok(()) } else { Err(reply.body) }
         });
     }
-    records_disks(&cluster, 1, 2);
-    // The two nodes use the newest cluster version that they support, although the third node is down and
-    // cannot report its own.
-    eventually("a command of a later cluster version works", || {
-        redis::cmd("LPUSH").arg("list").arg(1).exec(&mut cluster.client(1)?)
-    });
-    // The third node's data is neither merged into the new cluster nor lost.
-    cluster.start_node(3);
-    for node in 1..=3 {
-        warns(&cluster, node, "another cluster with the same name");
+    assert!(redis::cmd("SET").arg("after").arg(1).exec(&mut cluster.connect(1)).is_err());
+    let (code, output) = run_cli(&cluster, 1, &["status"]);
+    assert!(code != 0 && output.contains("start node 3"), "{output}");
+
+    for node in [1, 2] {
+        cluster.kill(node);
+        std::fs::remove_dir_all(cluster.data_dir(node)).expect("the directory is removed");
+        std::fs::rename(cluster.data_dir(node).with_extension("disk"), cluster.data_dir(node))
+            .expect("a disk");
+        cluster.start_node(node);
     }
+    reads(&cluster, 1, "before");
+}
+
+/// Moves the data directory of a stopped node away.
+fn unmount(cluster: &Cluster, node: usize) {
+    let directory = cluster.data_dir(node);
+    std::fs::rename(&directory, directory.with_extension("disk")).expect("the directory is moved");
+}
+
+/// Waits until `node` serves, which must be with the `key`.
+fn reads(cluster: &Cluster, node: usize, key: &str) {
+    let exists: bool =
+        eventually("a read", || redis::cmd("EXISTS").arg(key).query(&mut cluster.client(node)?));
+    assert!(exists, "{}", cluster.log(node));
+}
+
+/// Three voters with the key `before`, whose sole initial member has stopped and lost its disk.
+fn grown_from_a_lost_node() -> Cluster {
+    let mut cluster = Cluster::start(1, &["--groups", "2"]);
+    for _ in 0..2 {
+        let node = cluster.join_node();
+        cluster.wait_until_it_reads(node);
+        let (code, output) = run_cli(&cluster, 1, &["member", "promote", &node.to_string(), "--wait"]);
+        assert_eq!(code, 0, "{output}");
+    }
+    write(&cluster, 1, "before");
+    records_disks(&cluster, 2, 3);
+    assert!(cluster.terminate(1).success());
+    unmount(&cluster, 1);
+    reads(&cluster, 2, "before");
+    cluster
+}
+
+#[test]
+fn a_sole_initial_member_that_has_missed_its_former_peers_halts_and_returns_with_an_empty_directory() {
+    let mut cluster = grown_from_a_lost_node();
+    [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    cluster.start_node(1);
+    write(&cluster, 1, "second");
+    [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    warns(&cluster, 1, "has bootstrapped a second cluster");
     write(&cluster, 2, "later");
-    assert!(identity(&cluster, 1) == identity(&cluster, 2) && identity(&cluster, 1) != identity(&cluster, 3));
+    eventually("node 1 refuses", || {
+        redis::cmd("GET").arg("second").exec(&mut cluster.connect(1)).err().ok_or("no")
+    });
+
+    // On a busy machine, the peers may be too late again.
+    eventually("node 1 returns", || {
+        cluster.kill(1);
+        std::fs::remove_dir_all(cluster.data_dir(1)).expect("the directory is removed");
+        cluster.start_node(1);
+        let first = identity(&cluster, 2);
+        if identity(&cluster, 1) == first { Ok(()) } else { Err(cluster.log(1)) }
+    });
+    reads(&cluster, 1, "before");
+    reads(&cluster, 1, "later");
+}
+
+#[test]
+#[cfg(feature = "memory")]
+fn storage_in_memory_refuses_a_directory_with_data() {
+    let mut cluster = Cluster::start(1, &[]);
+    write(&cluster, 1, "kept");
+    assert!(cluster.terminate(1).success());
+    let arguments = cluster.arguments(1);
+    let members = cluster.members();
+    let arguments =
+        arguments.iter().map(String::as_str).chain(["--cluster", &members, "--storage", "memory"]);
+    let arguments: Vec<&str> = arguments.collect();
+    let refuses = |why: &str| {
+        let output = run(&arguments);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && stderr.contains(why), "{stderr}");
+    };
+    refuses("not memory; start with --storage");
+    let manifest = cluster.data_dir(1).join("kvstore.json");
+    let kept = cluster.directory.path().join("kvstore.json");
+    std::fs::rename(&manifest, &kept).expect("a manifest");
+    refuses("holds data, which --storage memory would ignore");
+    std::fs::rename(kept, manifest).expect("a manifest");
+    cluster.start_node(1);
+    reads(&cluster, 1, "kept");
 }
 
 /// Waits until the status and the log of `node` contain `warning`.

@@ -23,8 +23,9 @@ fn wait_until_ready(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-fn an_idle_cluster_becomes_ready_without_one_of_its_initial_members() {
+fn an_idle_cluster_becomes_ready_if_a_member_fails_right_after_the_first_election() {
     let mut cluster = Cluster::start_without_waiting(3, &["--election-timeout", "1s"]);
+    cluster.wait_until_it_reads(1);
     cluster.kill(3);
     (1..=2).for_each(|node| wait_until_ready(&cluster, node));
 }
@@ -51,12 +52,14 @@ fn a_node_that_hears_its_leader_but_reaches_nobody_takes_no_traffic() {
     let members = format!("1={first},2={second},3={}", cluster.peer(3));
     let start = |cluster: &mut Cluster, node| {
         // With a directory, the node gets no other `--cluster`.
-        fs::create_dir(cluster.data_dir(node)).unwrap();
+        fs::create_dir_all(cluster.data_dir(node)).unwrap();
         cluster.flags = vec!["--cluster".into(), members.clone(), "--peer".into(), cluster.peer(node)];
         cluster.start_node(node);
     };
-    (1..=2).for_each(|node| start(&mut cluster, node));
-    (1..=2).for_each(|node| wait_until_ready(&cluster, node));
+    (1..=3).for_each(|node| start(&mut cluster, node));
+    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
+    cluster.kill(3);
+    (1..=2).for_each(|node| cluster.wait_until_it_reads(node));
     owner.send_replace(of_node_3.handle().clone());
     start(&mut cluster, 3);
     wait_until_ready(&cluster, 3);

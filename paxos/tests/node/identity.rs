@@ -8,13 +8,18 @@ use std::{
     time::Duration,
 };
 
-use paxos::{Change, GroupIdentity, Node, NodeId, Slot, node::Config, transport::Peer};
+use paxos::{
+    Change, Group, GroupId, GroupIdentity, Member, Membership, Node, NodeId, Slot,
+    alarm::AlarmKind,
+    node::{Condition, Config},
+    transport::Peer,
+};
 use paxos_testkit::search;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::{Cluster, GROUP, config, members, text},
-    doubles::{Disk, Network, Snapshots},
+    doubles::{Disk, Snapshots},
     list::List,
 };
 
@@ -206,26 +211,148 @@ async fn a_strict_node_joins_only_the_cluster_that_its_discovery_finds() {
     }
 }
 
+/// The nodes that `group` names as those that it waits for.
+fn awaited(group: &Group) -> Vec<u64> {
+    let alarms = group.alarms().list().into_iter().filter(|alarm| alarm.kind == AlarmKind::AbsentMember);
+    alarms.filter_map(|alarm| Some(alarm.peer?.0)).collect()
+}
+
 #[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn a_member_that_is_up_without_the_group_delays_only_a_strict_bootstrap() {
-    for is_strict in [false, true] {
-        let network = Network::default();
-        // Without the group, node 3 has no address for its peers.
-        for other in [1, 2] {
-            network.is_at(3, other, &format!("node-{other}"));
-        }
-        let mut nodes = Vec::new();
-        for node in 1..=3 {
-            let builder = Node::builder(Disk::new(node), network.transport()).config(config());
-            nodes.push(if is_strict { builder.strict_bootstrap() } else { builder }.spawn().await.unwrap());
-        }
-        let add = async |node: &Node| node.add_group(GROUP, members(1..=3), List::default()).await.unwrap();
-        let (first, _) = (add(&nodes[0]).await, add(&nodes[1]).await);
-        sleep(SETTLE).await;
-        assert_eq!(first.identity().is_some(), !is_strict);
-        add(&nodes[2]).await;
-        sleep(SETTLE).await;
-        assert!(first.identity().is_some());
+async fn a_first_election_needs_every_initial_member() {
+    let mut cluster = Cluster::start().await;
+    cluster.crash(3).await;
+    sleep(SETTLE).await;
+    for node in [1, 2] {
+        assert_eq!((*cluster.group(node).leader().borrow(), awaited(&cluster.group(node))), (None, vec![3]));
     }
+    cluster.start_node(3).await;
+    cluster.group(1).propose(text("new")).await.unwrap();
+    sleep(SETTLE).await;
+    assert!((1..=3).all(|node| awaited(&cluster.group(node)).is_empty()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_majority_restarts_alone_right_after_the_first_write() {
+    let mut cluster = Cluster::start().await;
+    cluster.group(1).propose(text("first")).await.unwrap();
+    let leader = cluster.leader().await;
+    for node in 1..=3 {
+        cluster.crash(node).await;
+    }
+    let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    for node in &others {
+        cluster.start_node(*node).await;
+    }
+    sleep(SETTLE).await;
+    assert_eq!(cluster.list(others[0]).await, "first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_cluster_adds_a_group_without_a_member_that_is_down_or_lacks_it() {
+    for is_down in [false, true] {
+        let (mut cluster, _) = with_data(config()).await;
+        if is_down {
+            cluster.crash(3).await;
+        }
+        let add = async |node: u64| {
+            cluster.nodes[&node].add_group(GroupId(7), members(1..=3), List::default()).await.unwrap()
+        };
+        let (first, _) = (add(1).await, add(2).await);
+        sleep(SETTLE).await;
+        assert!(first.identity().is_some() && awaited(&first).is_empty());
+    }
+}
+
+async fn start_alone(cluster: &mut Cluster) -> Group {
+    let node = cluster.spawn_node(1).await.unwrap();
+    let group = node.add_group(GROUP, members([1]), List::default()).await.unwrap();
+    cluster.nodes.insert(1, node);
+    cluster.network.connect_to(1);
+    group
+}
+
+async fn start_joining(cluster: &mut Cluster, id: u64) {
+    let node = cluster.spawn_node(id).await.unwrap();
+    node.join_group(GROUP, List::default()).await.unwrap();
+    cluster.nodes.insert(id, node);
+}
+
+/// A group of three voters that began on node 1 alone, which has now lost its disk.
+async fn grown_from_a_lost_node(config: Config) -> Cluster {
+    let mut cluster = Cluster::start_with_snapshots(config).await;
+    for node in 1..=3 {
+        cluster.crash(node).await;
+        // As on a real network, node 1 cannot reply to a peer whose address it lacks.
+        cluster.network.is_at(1, node, &format!("node-{node}"));
+    }
+    let group = start_alone(&mut cluster).await;
+    group.propose(text("old")).await.unwrap();
+    for node in [2, 3] {
+        start_joining(&mut cluster, node).await;
+        sleep(SETTLE).await;
+        let add = Change::AddLearner { node: NodeId(node), address: format!("node-{node}") };
+        let version = group.membership().borrow().version;
+        group.change_membership(version, vec![add], false).await.unwrap();
+        group.promote(NodeId(node), SETTLE).await.unwrap();
+    }
+    sleep(SETTLE).await;
+    wipe(&mut cluster, 1).await;
+    sleep(SETTLE).await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_initial_member_on_a_new_disk_catches_up_from_its_former_peers() {
+    for needs_snapshot in [false, true] {
+        let mut config = config();
+        if needs_snapshot {
+            (config.replica.snapshot_entries, config.replica.keep_entries) = (2, 0);
+        }
+        let mut cluster = grown_from_a_lost_node(config).await;
+        let group = start_alone(&mut cluster).await;
+        sleep(SETTLE).await;
+        assert_eq!(group.identity(), cluster.group(2).identity());
+        cluster.crash(3).await;
+        sleep(SETTLE).await;
+        assert_eq!(cluster.list(1).await, "old", "node 1 votes again");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_initial_member_halts_for_as_long_as_former_peers_that_came_late_are_there() {
+    let mut cluster = grown_from_a_lost_node(config()).await;
+    for node in [2, 3] {
+        cluster.crash(node).await;
+    }
+    let began = Instant::now();
+    let group = start_alone(&mut cluster).await;
+    group.propose(text("new")).await.unwrap();
+    assert!(began.elapsed() < Duration::from_millis(1500));
+    for node in [2, 3] {
+        start_joining(&mut cluster, node).await;
+    }
+    sleep(SETTLE).await;
+    assert_eq!(group.condition(), Condition::Halted { awaits_operator: true });
+    assert_eq!(cluster.list(2).await, "old");
+
+    for node in 1..=3 {
+        cluster.crash(node).await;
+    }
+    start_alone(&mut cluster).await;
+    sleep(SETTLE).await;
+    assert_eq!(cluster.list(1).await, "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_node_ignores_a_cluster_that_knows_its_address_under_another_name() {
+    let mut cluster = grown_from_a_lost_node(config()).await;
+    let node = cluster.spawn_node(1).await.unwrap();
+    let alone = Membership::new([Member::voter(NodeId(1), "staging")]);
+    let group = node.add_group(GROUP, alone, List::default()).await.unwrap();
+    cluster.nodes.insert(1, node);
+    cluster.network.connect_to(1);
+    sleep(SETTLE).await;
+    group.propose(text("new")).await.unwrap();
+    assert_eq!([cluster.list(1).await, cluster.list(2).await], ["new", "old"]);
+    assert!(!foreigners(&cluster, 1).is_empty());
 }

@@ -189,6 +189,8 @@ async fn a_tombstone_binds_while_an_initial_voter_holds_entries() {
 
 async fn add_again_before_the_follower_knows_the_identity(keeps_evidence: bool) {
     let mut cluster = Cluster::start().await;
+    // Node 3 reports that it is empty, and then misses the first election.
+    sleep(cluster.config.replica.election_timeout * 4 / 5).await;
     cluster.network.cut_off(3);
     let leader = cluster.leader().await;
     let follower = 3 - leader;

@@ -7,7 +7,7 @@
 //! ```sh
 //! cargo run -p kvstore-minimal                       # three nodes in this process; type `put a 1`
 //! cargo run -p kvstore-minimal --features leveldb    # the same, and a restart keeps the data
-//! # One process per node: also run this with --id 2 and --id 3. Then `kill -9` any of them.
+//! # One process per node: also run this with --id 2 and --id 3. Once all have run, `kill -9` any of them.
 //! cargo run -p kvstore-minimal --features wal -- --id 1 --peers 127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
 //! ```
 //! The data is in `minimal-data/`, where a durable log reserves up to 120 MB per node. Delete that directory to
@@ -44,7 +44,7 @@ type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 const USAGE: &str = "usage: kvstore-minimal [--storage NAME] [--data-dir DIR] [--id N --peers IP:PORT,...]";
 const COMMANDS: &str = "put KEY VALUE, get KEY, delete KEY, leader or quit; keys and values are single words";
-const HINT: &str = "is a majority of the nodes running, with the same --peers?";
+const HINT: &str = "is a majority of the nodes running (all at the first start), with the same --peers?";
 const NOT_FOUND: &str = "(not found)";
 const MAX_LINE_BYTES: usize = 64 * 1024;
 /// How long a request waits for a majority.

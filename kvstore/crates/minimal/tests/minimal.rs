@@ -115,6 +115,13 @@ impl Cluster {
         self.consoles.insert(node, Console::of(child));
     }
 
+    /// Starts nodes 2 and 3, and kills the latter after the first election, so that any write needs node 1.
+    fn create_without_node_3(&mut self) {
+        [2, 3].into_iter().for_each(|node| self.start(node));
+        self.node(2).insist("leader");
+        self.processes.kill(3);
+    }
+
     fn node(&mut self, node: usize) -> &mut Console {
         self.consoles.get_mut(&node).unwrap()
     }
@@ -390,7 +397,7 @@ fn a_node_keeps_serving_after_its_input_ends() {
     cluster.start(1);
     cluster.consoles.clear();
     cluster.wait_for_log(1, "node 1 keeps serving");
-    cluster.start(2);
+    cluster.create_without_node_3();
     cluster.node(2).write(0..1);
 }
 
@@ -412,7 +419,7 @@ fn a_node_keeps_serving_in_the_background_of_a_terminal() {
     script.args(["-qc", &shell, "/dev/null"]).env("SHELL", "/bin/bash").current_dir(&cluster.directory);
     cluster.processes.start(1, script.stdin(Stdio::piped()).stdout(File::create(log).unwrap()));
     cluster.wait_for_log(1, "no more input");
-    cluster.start(2);
+    cluster.create_without_node_3();
     cluster.node(2).write(0..1);
     cluster.processes.wait(1);
 }
@@ -429,6 +436,9 @@ fn without_a_leader_a_write_does_not_happen_and_a_read_fails() {
         "{answer}"
     );
     cluster.start(2);
+    let answer = cluster.node(1).ask("put a 1");
+    assert!(answer.contains("all at the first start"), "{answer}");
+    cluster.start(3);
     cluster.node(1).write(0..1);
     assert_eq!(cluster.node(1).insist("get a"), NOT_FOUND);
 }

@@ -223,12 +223,20 @@ impl Auth {
             None if spec.name == "info" => Ok(()),
             // It may have missed the first password, just as another node may have missed a new one.
             None if self.is_lagging_member().await => Ok(()),
-            None => Err(RequestError::Loading(
-                "this node has no users yet and reaches no node that has; start the other nodes, or see \
-                 /readyz?verbose"
-                    .into(),
-            )),
+            None => Err(RequestError::Loading(format!(
+                "this node has no users yet and reaches no node that has; start {}, or see /readyz?verbose",
+                self.awaited_nodes()
+            ))),
         }
+    }
+
+    /// The nodes that a first election waits for. `/readyz` names them without a login too.
+    fn awaited_nodes(&self) -> String {
+        let alarms =
+            self.cluster.replicas.first().map(|first| first.group().alarms().list()).unwrap_or_default();
+        let absent = alarms.iter().filter(|alarm| alarm.kind == AlarmKind::AbsentMember);
+        let nodes: Vec<_> = absent.filter_map(|alarm| Some(format!("node {}", alarm.peer?))).collect();
+        if nodes.is_empty() { "the other nodes".into() } else { nodes.join(" and ") }
     }
 
     /// Like [`Self::find_user`], but does not wait for a replica that is busy restoring a snapshot.

@@ -58,6 +58,13 @@ impl Network {
         lock(&self.0).cut.remove(&NodeId(node));
     }
 
+    /// Tells the other nodes that they have connected to `node`, as a real transport does after its restart.
+    pub(crate) fn connect_to(&self, node: u64) {
+        for (_, inbox) in lock(&self.0).inboxes.iter().filter(|(other, _)| other.0 != node) {
+            let _ = inbox.send(Incoming::Connected(NodeId(node)));
+        }
+    }
+
     /// Silently loses all frames from one node to another.
     pub(crate) fn cut_link(&self, from: u64, to: u64) {
         lock(&self.0).cut_links.insert((NodeId(from), NodeId(to)));

@@ -586,7 +586,8 @@ async fn the_decision_of_another_bootstrap_is_ignored() {
     cluster.group(1).skip(&command, false).await.unwrap();
     sleep(Duration::from_secs(5)).await;
     cluster.nodes.clear();
-    for node in 1..=2 {
+    let first = cluster.stores.remove(&3).unwrap();
+    for node in 1..=3 {
         cluster.stores.insert(node, (Disk::another(node), MemorySnapshots::new()));
         cluster.restart(node, words(true)).await;
     }
@@ -595,8 +596,9 @@ async fn the_decision_of_another_bootstrap_is_ignored() {
     }
     // A new group gets its identity within an election timeout.
     sleep(Duration::from_secs(5)).await;
+    cluster.stores.insert(3, first);
     cluster.restart(3, words(true)).await;
     sleep(Duration::from_secs(20)).await;
     assert_eq!([1, 2].map(|node| cluster.group(node).halted()), [None, None]);
-    assert!(!cluster.nodes[&3].strangers().is_empty());
+    assert!(!cluster.nodes[&1].strangers().is_empty());
 }

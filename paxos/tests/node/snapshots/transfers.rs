@@ -90,6 +90,7 @@ async fn a_restarted_receiver_resumes_the_transfer() {
 /// A cluster in which, for each of `groups`, node 3 lacks entries that the other nodes have trimmed.
 async fn leave_behind_in(groups: std::ops::RangeInclusive<u32>, commands: u32, config: Config) -> Cluster {
     let mut cluster = Cluster::start_with_snapshots(config).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.crash(3).await;
     for id in groups.clone() {
         for node in cluster.nodes.values() {
@@ -172,6 +173,7 @@ async fn a_typed_machine_is_snapshotted_automatically() {
         let group = cluster.nodes[&node].add_group(typed, members(1..=3), machine).await.unwrap();
         groups.push(TypedGroup::<Sums>::new(group));
     }
+    groups[0].group().read_barrier().await.unwrap();
     cluster.crash(3).await;
     for number in 0..200 {
         let name = format!("sum-{}", number % 7);
