@@ -6,12 +6,59 @@ use std::{
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     string::String,
+    thread,
+    time::Duration,
 };
 
 /// Precedes a plug-in's name in that of its directory.
 const PLUGIN_PREFIX: &str = "plugin-";
 /// A directory in the root of a new file system. It belongs to the administrator.
 pub const LOST_AND_FOUND: &str = "lost+found";
+
+/// The interval between attempts to open a file while no descriptor is free.
+const DESCRIPTOR_RETRY: Duration = Duration::from_millis(50);
+
+/// Whether the process (`EMFILE`) or the system (`ENFILE`) has no free file descriptor. That says nothing about the file.
+pub fn is_out_of_descriptors(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    {
+        matches!(
+            rustix::io::Errno::from_io_error(error),
+            Some(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE)
+        )
+    }
+    #[cfg(not(unix))]
+    {
+        let _ = error;
+        false
+    }
+}
+
+/// Repeats `open` while it [lacks a file descriptor](is_out_of_descriptors), so that its caller sees only a slow disk.
+///
+/// A store often opens a file in the middle of a change, where it can neither go back nor fail without being closed.
+/// `open` must be safe to repeat, so it must not include a sync.
+pub fn with_descriptors<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut result = open();
+    let Some(error) = result.as_ref().err().filter(|error| is_out_of_descriptors(error)) else {
+        return result;
+    };
+    #[cfg(feature = "runtime")]
+    tracing::error!(
+        %error,
+        "no file descriptor is free: disk access waits, and resumes automatically. If this lasts, raise the \
+         limit on open files"
+    );
+    #[cfg(not(feature = "runtime"))]
+    let _ = error;
+    while result.as_ref().is_err_and(is_out_of_descriptors) {
+        thread::sleep(DESCRIPTOR_RETRY);
+        result = open();
+    }
+    #[cfg(feature = "runtime")]
+    tracing::info!("a file descriptor is free again; resuming disk access");
+    result
+}
 
 /// An exclusive lock on a file, released on drop.
 ///
@@ -36,7 +83,8 @@ impl Drop for Lock {
 
 /// Locks the file `lock` in a directory without waiting.
 pub fn lock(path: &Path) -> Result<Lock, TryLockError> {
-    let file = private().write(true).create(true).truncate(false).open(path.join("lock"));
+    let file =
+        with_descriptors(|| private().write(true).create(true).truncate(false).open(path.join("lock")));
     Lock::acquire(file.map_err(TryLockError::Error)?)
 }
 
@@ -50,7 +98,7 @@ pub fn plugin_in(parent: &Path) -> io::Result<Option<String>> {
     if !parent.is_dir() {
         return Ok(None);
     }
-    for entry in fs::read_dir(parent)? {
+    for entry in with_descriptors(|| fs::read_dir(parent))? {
         let entry = entry?;
         if let Some(name) = entry.file_name().to_string_lossy().strip_prefix(PLUGIN_PREFIX)
             && entry.path().is_dir()
@@ -65,7 +113,7 @@ pub fn plugin_in(parent: &Path) -> io::Result<Option<String>> {
 pub fn sync(path: &Path) -> io::Result<()> {
     // Other platforms cannot open a directory to sync it.
     if cfg!(unix) {
-        File::open(path)?.sync_all()?;
+        with_descriptors(|| File::open(path))?.sync_all()?;
     }
     Ok(())
 }
@@ -74,7 +122,7 @@ pub fn sync(path: &Path) -> io::Result<()> {
 pub fn sync_file_system(path: &Path) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if !overwrites_in_place(path) {
-        rustix::fs::syncfs(File::open(path)?)?;
+        rustix::fs::syncfs(with_descriptors(|| File::open(path))?)?;
     }
     sync(path)
 }
@@ -89,7 +137,7 @@ pub fn create(path: &Path) -> io::Result<()> {
 pub fn replace_file(file: &Path, contents: &[u8]) -> io::Result<()> {
     // A fixed name, so that crashes cannot accumulate temporary files.
     let temporary = file.with_extension("tmp");
-    let mut to = private().write(true).create(true).truncate(true).open(&temporary)?;
+    let mut to = with_descriptors(|| private().write(true).create(true).truncate(true).open(&temporary))?;
     io::Write::write_all(&mut to, contents)?;
     to.sync_all()?;
     fs::rename(temporary, file)?;
@@ -229,7 +277,7 @@ pub fn has_data(path: &Path) -> bool {
     if path.ends_with("lock") || path.ends_with("LOCK") || path.ends_with(LOST_AND_FOUND) {
         return false;
     }
-    match fs::read_dir(path) {
+    match with_descriptors(|| fs::read_dir(path)) {
         Ok(mut entries) => entries.any(|entry| entry.map_or(true, |entry| has_data(&entry.path()))),
         Err(_) => path.exists(),
     }
@@ -282,8 +330,8 @@ pub fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         return match fs::rename(from, to) {
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {
-                fs::copy(from, to)?;
-                File::open(to)?.sync_all()?;
+                with_descriptors(|| fs::copy(from, to))?;
+                with_descriptors(|| File::open(to))?.sync_all()?;
                 to.parent().map_or(Ok(()), sync)?;
                 fs::remove_file(from)
             }
@@ -291,7 +339,7 @@ pub fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
         };
     }
     create(to)?;
-    for entry in fs::read_dir(from)?.collect::<io::Result<std::vec::Vec<_>>>()? {
+    for entry in with_descriptors(|| fs::read_dir(from))?.collect::<io::Result<std::vec::Vec<_>>>()? {
         if entry.file_name() != LOST_AND_FOUND {
             move_entry(&entry.path(), &to.join(entry.file_name()))?;
         }
@@ -319,7 +367,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 
 /// [Removes](remove) the entries of a directory.
 pub fn empty(path: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(path)? {
+    for entry in with_descriptors(|| fs::read_dir(path))? {
         let entry = entry?;
         if entry.file_name() != LOST_AND_FOUND {
             remove(&entry.path())?;
@@ -332,7 +380,7 @@ pub fn empty(path: &Path) -> io::Result<()> {
 pub fn occupy(path: &Path, bytes: u64) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "macos", target_os = "freebsd"))]
     {
-        let file = private().write(true).create(true).truncate(true).open(path)?;
+        let file = with_descriptors(|| private().write(true).create(true).truncate(true).open(path))?;
         let occupy = || {
             rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
             // ZFS on Linux reports success, but reserves nothing.
@@ -477,6 +525,16 @@ mod tests {
         }
         occupy(&file, u64::MAX >> 2).unwrap_err();
         assert!(!file.exists(), "a failed reservation leaves no file");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn only_a_lack_of_descriptors_is_waited_for() {
+        use rustix::io::Errno;
+
+        let mut errors = [Errno::MFILE, Errno::NFILE, Errno::IO, Errno::MFILE].into_iter();
+        let opened = with_descriptors(|| errors.next().map_or(Ok(()), |error| Err(error.into())));
+        assert_eq!((Errno::from_io_error(&opened.unwrap_err()), errors.len()), (Some(Errno::IO), 1));
     }
 
     #[test]

@@ -221,7 +221,9 @@ impl Generations {
     /// Makes a prepared store that has been synced the current one. A crash leaves either of the two current.
     pub(super) fn install(&mut self, (store, incoming): Opened) -> io::Result<Store> {
         if !incoming.engine.is_durable {
-            directory::private().append(true).create(true).open(self.root.join(MEMORY))?;
+            directory::with_descriptors(|| {
+                directory::private().append(true).create(true).open(self.root.join(MEMORY))
+            })?;
             return directory::sync(&self.root).map(|()| store);
         }
         drop(store);
@@ -233,7 +235,9 @@ impl Generations {
             directory::sync(&self.root)?;
             let store = Store::open(Arc::clone(&files))?;
             if let Some(previous) = &self.current {
-                directory::private().append(true).create(true).open(marker_of(&previous.path))?;
+                directory::with_descriptors(|| {
+                    directory::private().append(true).create(true).open(marker_of(&previous.path))
+                })?;
                 directory::sync(&self.root)?;
             }
             Ok(store)

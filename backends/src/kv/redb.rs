@@ -35,7 +35,9 @@ struct View(ReadOnlyTable<&'static [u8], &'static [u8]>);
 
 fn open(directory: &Path) -> io::Result<Box<dyn Engine>> {
     let path = directory.join("state.redb");
-    let disk = directory::private().read(true).write(true).create(true).truncate(false).open(&path)?;
+    let disk = directory::with_descriptors(|| {
+        directory::private().read(true).write(true).create(true).truncate(false).open(&path)
+    })?;
     let file = VerifiedFile::new(FileBackend::new(disk), &path)?;
     let database = converted(|| {
         Ok(Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file.clone())?)
@@ -112,10 +114,6 @@ impl EngineView for View {
 fn converted<T>(operation: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {
     operation().map_err(|error| match error {
         redb::Error::Io(error) => error,
-        // redb has no error of its own for a format that is newer than it knows.
-        redb::Error::Corrupted(why) if why.starts_with("Expected file format version") => {
-            io::Error::other(why)
-        }
         redb::Error::Corrupted(_) | redb::Error::TableDoesNotExist(_) => {
             io::Error::new(io::ErrorKind::InvalidData, error.to_string())
         }

@@ -64,7 +64,10 @@ impl Table {
 
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         path.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), directory::create)?;
-        directory::private().read(true).write(true).create(true).truncate(false).open(path).map(Self::new)
+        directory::with_descriptors(|| {
+            directory::private().read(true).write(true).create(true).truncate(false).open(path)
+        })
+        .map(Self::new)
     }
 
     /// The bytes before the first entry.

@@ -45,7 +45,7 @@ fn remove_temporaries(database: &Path) -> io::Result<()> {
     if !kept.is_file() {
         return directory::remove(&folder);
     }
-    fs::read_dir(folder)?.try_for_each(|entry| {
+    directory::with_descriptors(|| fs::read_dir(&folder))?.try_for_each(|entry| {
         let path = entry?.path();
         if path == kept
             || path == rejected_pages(database)
@@ -128,7 +128,10 @@ pub(super) fn keep_damaged(database: &Path) -> io::Result<()> {
     remove(&kept)?;
     for suffix in ["-wal", ""] {
         let [from, to] = [database, &kept].map(|path| with_suffix(path, suffix));
-        let copy = |_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all());
+        let copy = |_| {
+            directory::with_descriptors(|| fs::copy(&from, &to))
+                .and_then(|_| directory::with_descriptors(|| File::open(&to))?.sync_all())
+        };
         ignore_missing(fs::hard_link(&from, &to).or_else(copy))?;
     }
     directory::sync(parent(database))
@@ -145,7 +148,7 @@ pub(super) fn remove_checksums(database: &Path) -> io::Result<()> {
 pub(super) fn create(path: &Path) -> io::Result<()> {
     // An existing database is not opened: closing any descriptor of a file drops this process's SQLite locks
     // on it.
-    match directory::private().write(true).create_new(true).open(path) {
+    match directory::with_descriptors(|| directory::private().write(true).create_new(true).open(path)) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
@@ -189,7 +192,7 @@ impl Temporary {
         // The temporary directory may be on another disk.
         let staged = Self(with_suffix(database, PARTIAL));
         directory::move_entry(&self.0, &staged.0)?;
-        File::options().write(true).open(&staged.0)?.sync_all()?;
+        directory::with_descriptors(|| File::options().write(true).open(&staged.0))?.sync_all()?;
         remove(database)?;
         remove_checksums(database)?;
         // The removal of the old WAL must be durable before the new file appears.

@@ -31,7 +31,9 @@ pub(super) struct Builder {
 
 impl Builder {
     pub(super) fn create(table: Table) -> io::Result<Self> {
-        let file = directory::private().write(true).create_new(true).open(table.path())?;
+        let file = directory::with_descriptors(|| {
+            directory::private().write(true).create_new(true).open(table.path())
+        })?;
         Ok(Self {
             file: BufWriter::with_capacity(256 << 10, file),
             table,

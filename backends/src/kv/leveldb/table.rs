@@ -271,8 +271,9 @@ impl Table {
 
     fn read_bytes(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
-        let file =
-            self.directory.files.get_or_insert_with(&self.number, || File::open(self.path()).map(Arc::new));
+        let file = self.directory.files.get_or_insert_with(&self.number, || {
+            paxos::directory::with_descriptors(|| File::open(self.path())).map(Arc::new)
+        });
         match file.and_then(|file| read_exact_at(&file, &mut bytes, range.start)) {
             Err(error) if is_loss(&error) => Err(self.damaged()),
             read => read.map(|()| bytes),

@@ -120,7 +120,8 @@ impl Tree {
             number_of(name).is_some() && !listed.contains(name) && *name != self.manifest_name
         });
         // What a killed process has left may not be durable.
-        File::open(self.directory.path.join(&self.manifest_name))?.sync_all()?;
+        directory::with_descriptors(|| File::open(self.directory.path.join(&self.manifest_name)))?
+            .sync_all()?;
         directory::sync(&self.directory.path)?;
         names.iter().try_for_each(|name| self.files.delete(name)).map_err(to_io)
     }
@@ -257,7 +258,7 @@ impl Tree {
         let manifest = lock(&self.manifest);
         let current = format!("{}\n", self.manifest_name);
         for (name, expected) in [(CURRENT, current.as_bytes()), (&self.manifest_name, &manifest)] {
-            match fs::read(self.directory.path.join(name)) {
+            match directory::with_descriptors(|| fs::read(self.directory.path.join(name))) {
                 Ok(stored) if stored == expected => {}
                 // `check_files` reports that. Reads still work, so that a backup can save the state.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -277,7 +278,7 @@ fn manifest_name(directory: &Directory) -> io::Result<String> {
 }
 
 fn read(directory: &Directory, name: &str) -> io::Result<Vec<u8>> {
-    fs::read(directory.path.join(name))
+    directory::with_descriptors(|| fs::read(directory.path.join(name)))
         .map_err(|error| if is_loss(&error) { directory.damaged(name) } else { error })
 }
 

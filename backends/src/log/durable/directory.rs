@@ -218,7 +218,8 @@ fn encode_identity(backend: &str, identity: Identity) -> String {
 fn read_identity(path: &Path, backend: &'static str) -> Result<Option<Identity>, StorageError> {
     let file = path.join(IDENTITY);
     let mut bytes = Vec::new();
-    let read = File::open(&file).and_then(|open| open.take(MAX_IDENTITY_BYTES).read_to_end(&mut bytes));
+    let read = directory::with_descriptors(|| File::open(&file))
+        .and_then(|open| open.take(MAX_IDENTITY_BYTES).read_to_end(&mut bytes));
     match read {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed("reading", &file, error)),
@@ -279,10 +280,7 @@ fn encode_last_commit(identity: Identity, commit: u64) -> [u8; LAST_COMMIT_BYTES
 fn open_last_commit(path: &Path, identity: Identity) -> Result<(File, u64), StorageError> {
     let file = path.join(LAST_COMMIT);
     let mut bytes = Vec::new();
-    let open = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(&file)
+    let open = directory::with_descriptors(|| OpenOptions::new().read(true).write(true).open(&file))
         .map_err(|error| failed("opening", &file, error))?;
     (&open)
         .take(LAST_COMMIT_BYTES as u64 + 1)

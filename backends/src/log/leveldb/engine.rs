@@ -294,7 +294,7 @@ impl Engine for LevelDbEngine {
         self.head()?.sync()?;
         let counters = self.head()?.manifest()?.counters;
         let logged = self.head()?.bytes;
-        let read = |name: &str| fs::read(path.join(name)).unwrap_or_default();
+        let read = |name: &str| directory::with_descriptors(|| fs::read(path.join(name))).unwrap_or_default();
         let logs: Vec<_> = self
             .files
             .list()?

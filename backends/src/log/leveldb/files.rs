@@ -65,14 +65,16 @@ impl Files {
     pub(crate) fn lock(&self) -> Result<Lock, StorageError> {
         let path = self.path.join("LOCK");
         let file = self.run("opening", &path, || {
-            directory::private().write(true).create(true).truncate(false).open(&path)
+            directory::with_descriptors(|| {
+                directory::private().write(true).create(true).truncate(false).open(&path)
+            })
         })?;
         Lock::acquire(file).ok_or_else(|| StorageError::Locked { directory: self.path.display().to_string() })
     }
 
     pub(crate) fn list(&self) -> Result<Vec<String>, StorageError> {
         self.run("listing", &self.path, || {
-            fs::read_dir(&self.path)?
+            directory::with_descriptors(|| fs::read_dir(&self.path))?
                 .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
                 .collect()
         })
@@ -85,18 +87,24 @@ impl Files {
 
     pub(crate) fn read(&self, name: &str) -> Result<Vec<u8>, StorageError> {
         let path = self.path.join(name);
-        self.run("reading", &path, || fs::read(&path))
+        self.run("reading", &path, || directory::with_descriptors(|| fs::read(&path)))
     }
 
     pub(crate) fn open(self: &Arc<Self>, name: &str) -> Result<Reader, StorageError> {
         let path = self.path.join(name);
-        Ok(Reader { file: self.run("opening", &path, || File::open(&path))?, path, files: self.clone() })
+        Ok(Reader {
+            file: self.run("opening", &path, || directory::with_descriptors(|| File::open(&path)))?,
+            path,
+            files: self.clone(),
+        })
     }
 
     pub(crate) fn create(self: &Arc<Self>, name: &str) -> Result<Writer, StorageError> {
         let path = self.path.join(name);
         let file = self.run("creating", &path, || {
-            let file = directory::private().write(true).create_new(true).open(&path)?;
+            let file = directory::with_descriptors(|| {
+                directory::private().write(true).create_new(true).open(&path)
+            })?;
             directory::sync(&self.path).map(|()| file)
         })?;
         Ok(Writer { file, path, is_dirty: false, files: self.clone() })
@@ -107,7 +115,9 @@ impl Files {
         let temporary = self.path.join(TEMPORARY);
         let path = self.path.join(name);
         self.run("writing", &temporary, || {
-            let mut file = directory::private().write(true).create(true).truncate(true).open(&temporary)?;
+            let mut file = directory::with_descriptors(|| {
+                directory::private().write(true).create(true).truncate(true).open(&temporary)
+            })?;
             file.write_all(bytes).and_then(|()| file.sync_data())
         })?;
         self.run("replacing", &path, || {

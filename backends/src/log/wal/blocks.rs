@@ -31,8 +31,9 @@ pub(super) struct BlockFile {
 
 impl BlockFile {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let file = OpenOptions::new().read(true).write(true).open(path)?;
-        let direct = open_direct(path).ok();
+        let file =
+            paxos::directory::with_descriptors(|| OpenOptions::new().read(true).write(true).open(path))?;
+        let direct = paxos::directory::with_descriptors(|| open_direct(path)).ok();
         Ok(Self { file, direct })
     }
 

@@ -263,7 +263,10 @@ fn fill(path: &Path, bytes: u64, is_urgent: &AtomicBool) -> io::Result<()> {
             return Err(error);
         }
         // On such a file system, the store checks the free space before each commit.
-        Err(_) => directory::private().write(true).create_new(true).open(path)?.set_len(bytes)?,
+        Err(_) => {
+            directory::with_descriptors(|| directory::private().write(true).create_new(true).open(path))?
+                .set_len(bytes)?
+        }
         Ok(()) => {}
     }
     let mut file = BlockFile::open(path)?;

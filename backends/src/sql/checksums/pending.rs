@@ -21,7 +21,10 @@ pub(super) struct Pending(File);
 
 impl Pending {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        directory::private().read(true).write(true).create(true).truncate(false).open(path).map(Self)
+        directory::with_descriptors(|| {
+            directory::private().read(true).write(true).create(true).truncate(false).open(path)
+        })
+        .map(Self)
     }
 
     pub(super) fn set(&self, salt: u64, pages: &[Page]) -> io::Result<()> {

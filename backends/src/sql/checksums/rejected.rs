@@ -22,7 +22,7 @@ pub(super) struct Rejected {
 
 impl Rejected {
     pub(super) fn read(path: PathBuf) -> Self {
-        let bytes = fs::read(&path).unwrap_or_default();
+        let bytes = directory::with_descriptors(|| fs::read(&path)).unwrap_or_default();
         let pages = bytes.as_chunks().0.iter().take(MAX_PAGES).copied().map(Page::from_bytes).collect();
         Self { path, pages }
     }
@@ -35,7 +35,8 @@ impl Rejected {
         if self.pages.len() == MAX_PAGES || !self.pages.insert(page) {
             return Ok(());
         }
-        let mut file = directory::private().append(true).create(true).open(&self.path)?;
+        let mut file =
+            directory::with_descriptors(|| directory::private().append(true).create(true).open(&self.path))?;
         file.write_all(&page.to_bytes())
     }
 }

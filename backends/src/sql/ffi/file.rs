@@ -11,6 +11,7 @@ use std::{
 };
 
 use libsqlite3_sys as sys;
+use paxos::directory;
 
 use super::{Hooks, lock};
 use crate::sql::{checksums::Checksums, files};
@@ -149,8 +150,9 @@ pub(super) unsafe fn open(
     // SAFETY: guaranteed by the caller. A file that has methods must be closed, even if opening it has failed.
     unsafe {
         (*inner(file)).pMethods = ptr::null();
-        let code =
-            (*vfs).xOpen.map_or(sys::SQLITE_MISUSE, |open| open(vfs, name, inner(file), flags, out_flags));
+        let code = with_descriptors(|| {
+            (*vfs).xOpen.map_or(sys::SQLITE_MISUSE, |open| open(vfs, name, inner(file), flags, out_flags))
+        });
         let methods = (*inner(file)).pMethods;
         if methods.is_null() {
             return code;
@@ -167,6 +169,16 @@ pub(super) unsafe fn open(
         });
         code
     }
+}
+
+/// Repeats a call of the inner VFS while it lacks a file descriptor. Like SQLite itself, this takes the cause of a failure
+/// from `errno`.
+fn with_descriptors(mut open: impl FnMut() -> c_int) -> c_int {
+    let attempt = || match open() {
+        sys::SQLITE_CANTOPEN => Err(io::Error::last_os_error()),
+        code => Ok(code),
+    };
+    directory::with_descriptors(attempt).unwrap_or(sys::SQLITE_CANTOPEN)
 }
 
 /// # Safety
@@ -277,7 +289,7 @@ unsafe extern "C" fn map_index(
 ) -> c_int {
     // SAFETY: as in `write`.
     unsafe {
-        let code = call_inner!(file.xShmMap(region, bytes, extend, out));
+        let code = with_descriptors(|| call_inner!(file.xShmMap(region, bytes, extend, out)));
         match outer(file).checksums.get() {
             Some(checksums) if code == sys::SQLITE_IOERR_SHMSIZE && extend != 0 && region > 0 => {
                 or_error_code(checksums.drop_unindexed(region as usize).map(|()| code))

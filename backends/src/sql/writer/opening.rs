@@ -137,8 +137,9 @@ impl Writer {
                 return Err(error);
             }
         };
-        let wal_file =
-            File::options().read(true).write(true).open(files::with_suffix(&path.canonicalize()?, "-wal"))?;
+        let wal_file = directory::with_descriptors(|| {
+            File::options().read(true).write(true).open(files::with_suffix(&path.canonicalize()?, "-wal"))
+        })?;
         wal_file.sync_data()?;
         directory::sync(files::parent(path))?;
         connection.execute(PROBE)?;

@@ -3,6 +3,8 @@
 #[cfg(unix)]
 mod checksums;
 mod cluster;
+#[cfg(unix)]
+mod descriptors;
 mod faults;
 mod importing;
 #[cfg(unix)]

@@ -39,7 +39,7 @@ pub(super) struct Disk {
 
 /// Opens a file for reading, and keeps [`Disk::remove_gradually`] from truncating it.
 pub(super) fn open_shared(path: &Path) -> io::Result<File> {
-    let file = File::open(path)?;
+    let file = directory::with_descriptors(|| File::open(path))?;
     // If a removal has come first, the file is already unlinked.
     let _ = file.try_lock_shared();
     if is_unlinked(&file.metadata()?) { Err(io::ErrorKind::NotFound.into()) } else { Ok(file) }
@@ -84,7 +84,9 @@ impl Disk {
     /// Creates or truncates a file.
     pub(super) fn create(&self, path: &Path) -> io::Result<File> {
         self.before(Step::Create)?;
-        directory::private().write(true).create(true).truncate(true).open(path)
+        directory::with_descriptors(|| {
+            directory::private().write(true).create(true).truncate(true).open(path)
+        })
     }
 
     pub(super) fn write(&self, file: &mut File, bytes: &[u8]) -> io::Result<()> {

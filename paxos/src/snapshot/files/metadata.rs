@@ -67,7 +67,7 @@ const fn name_of(kind: Metadata) -> &'static str {
 impl MetadataStore for FileSnapshots {
     fn read_metadata(&self, group: GroupId, kind: Metadata) -> Result<Option<Vec<u8>>, SnapshotError> {
         let path = self.files(group).directory.join(name_of(kind));
-        match fs::read(&path) {
+        match directory::with_descriptors(|| fs::read(&path)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed("reading", &path)(error)),
@@ -83,6 +83,7 @@ impl MetadataStore for FileSnapshots {
         self.make(&files)?;
         let path = files.directory.join(name_of(kind));
         if !kind.is_durable() {
+            // Does not wait for a descriptor: the caller may be the event loop, and tolerates a failure.
             let file = directory::private().write(true).create(true).truncate(false).open(&path);
             let file = file
                 .and_then(|file| overwrite(&file, bytes).map(|()| file))

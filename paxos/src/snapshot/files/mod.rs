@@ -151,7 +151,8 @@ impl FileSnapshots {
     /// earlier process crashed between a rename and its sync.
     fn clean_up(&self) -> Result<(), SnapshotError> {
         self.disk.sync_directory(&self.directory).map_err(failed("syncing", &self.directory))?;
-        let entries = fs::read_dir(&self.directory).map_err(failed("listing", &self.directory))?;
+        let entries = crate::directory::with_descriptors(|| fs::read_dir(&self.directory))
+            .map_err(failed("listing", &self.directory))?;
         for entry in entries {
             let entry = entry.map_err(failed("listing", &self.directory))?;
             let Some(group) = names::group_of(&entry.file_name().to_string_lossy()) else {
@@ -493,7 +494,7 @@ impl GroupFiles {
 
     /// The names of the group's files, ignoring foreign ones.
     fn names(&self) -> Result<Vec<Name>, SnapshotError> {
-        let entries = match fs::read_dir(&self.directory) {
+        let entries = match crate::directory::with_descriptors(|| fs::read_dir(&self.directory)) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(failed("listing", &self.directory)(error)),
@@ -529,7 +530,8 @@ impl GroupFiles {
         let path = self.path(name);
         let reading = failed("reading", &path);
         let open = || {
-            let mut file = OpenOptions::new().read(true).write(true).open(&path)?;
+            let mut file =
+                crate::directory::with_descriptors(|| OpenOptions::new().read(true).write(true).open(&path))?;
             // After a power failure the tail may be garbage, so keep only the verified prefix.
             let bytes = encoding::verified_bytes(BufReader::new(&file)).min(total);
             file.set_len(bytes)?;
