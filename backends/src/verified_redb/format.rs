@@ -17,7 +17,8 @@ use xxhash_rust::xxh3::xxh3_128;
 pub(super) const HEADER_BYTES: usize = 320;
 pub(super) const PAGE_BYTES: u64 = 4096;
 
-const VERSION: u8 = 3;
+const MAGIC: &[u8] = b"redb";
+pub(super) const VERSION: u8 = 3;
 const SECOND_IS_PRIMARY: u8 = 1;
 const TWO_PHASE_COMMIT: u8 = 4;
 const LEAF: u8 = 1;
@@ -60,12 +61,18 @@ impl Header {
         slots[0][0] != slots[1][0] && slots.iter().any(|slot| slot[0] != VERSION && !is_intact(slot))
     }
 
+    /// The version of a file whose pages this module cannot parse. A file without the magic number has no pages yet.
+    pub(super) fn unknown_version(&self) -> Option<u8> {
+        let mut versions = [false, true].into_iter().map(|is_second| self.slot(is_second)[0]);
+        versions.find(|version| *version != VERSION && self.0.starts_with(MAGIC))
+    }
+
     /// Those of the tables and of the system tables. After a commit in one phase there are none, because that may be torn. redb then
     /// verifies all pages when it opens the file.
     pub(super) fn roots(&self) -> [Option<Link>; 2] {
         let flags = self.0[9];
         let slot = self.slot(flags & SECOND_IS_PRIMARY != 0);
-        let is_known = flags & TWO_PHASE_COMMIT != 0 && slot[0] == VERSION && is_intact(slot);
+        let is_known = flags & TWO_PHASE_COMMIT != 0 && is_intact(slot);
         [(1, 8), (2, 40)].map(|(flag, at)| {
             self.link(slot, at, at + 8, DEFINITIONS).filter(|_| is_known && slot[flag] != 0)
         })

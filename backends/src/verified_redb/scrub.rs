@@ -27,7 +27,7 @@ impl VerifiedFile {
         if done.is_empty() {
             let mut stored = [0; HEADER_BYTES];
             self.disk().read(0, &mut stored)?;
-            if stored != header.0 {
+            if stored != header.0 && !self.is_header_torn() {
                 return Err(self.reject(0));
             }
             let mut walk = Walk { file: self, header, done, bytes, max_bytes };

@@ -15,10 +15,7 @@ use redb::{
 };
 
 use self::file::File;
-use crate::{
-    BlobId, BlobStore,
-    files::{self, unsupported_format},
-};
+use crate::{BlobId, BlobStore, files};
 
 type Key = (u32, u64);
 
@@ -97,11 +94,6 @@ const fn to_key(id: BlobId) -> Key {
 fn io<T>(operation: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {
     operation().map_err(|error| match error {
         redb::Error::Io(error) => error,
-        // redb has no error of its own for a format that is newer than it knows.
-        redb::Error::Corrupted(why) if why.starts_with("Expected file format version") => {
-            unsupported_format(why)
-        }
-        redb::Error::UpgradeRequired(_) => unsupported_format(error),
         redb::Error::Corrupted(_) => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
         error => io::Error::other(error.to_string()),
     })
