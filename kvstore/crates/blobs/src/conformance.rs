@@ -172,16 +172,31 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
 /// which it runs a second time. `test` is that test's path, as the test runner prints it.
 #[cfg(any(test, feature = "testing"))]
 pub fn check_power_failures(test: &str, open: impl Fn(&Path) -> io::Result<Arc<dyn BlobStore>>) {
+    use std::{array, sync::LazyLock};
+
     use paxos::testing::storage::crashes::{Script, run_as_test, run_script};
 
-    /// The lengths of the blobs 0 to 2 after each step, which ends with a sync.
-    const STEPS: [(&str, [Option<usize>; 3]); 5] = [
-        ("the store's creation", [None; 3]),
-        ("a synced put", [Some(100), None, None]),
-        ("a second synced put", [Some(100), Some(50_000), None]),
-        ("a synced delete", [None, Some(50_000), None]),
-        ("a large synced put", [None, Some(50_000), Some(1_100_000)]),
+    const BLOBS: usize = 4;
+    /// More than an LSM tree is likely to keep in its memtable.
+    const FLUSHED_BYTES: usize = 9 << 20;
+    /// The lengths of the blobs after each step, which ends with `sync` and `reclaim`.
+    const STEPS: [(&str, [Option<usize>; BLOBS]); 7] = [
+        ("the store's creation", [None; BLOBS]),
+        ("a synced put", [Some(100), None, None, None]),
+        ("a second synced put", [Some(100), Some(50_000), None, None]),
+        ("a synced delete", [None, Some(50_000), None, None]),
+        ("a large synced put", [None, Some(50_000), Some(1_100_000), None]),
+        ("a put that flushes a memtable", [None, Some(50_000), Some(1_100_000), Some(FLUSHED_BYTES)]),
+        ("a delete whose space is reclaimed", [None, Some(50_000), Some(1_100_000), None]),
     ];
+
+    /// The longest contents of each blob. They are compared after each simulated failure.
+    static CONTENTS: LazyLock<[Vec<u8>; BLOBS]> = LazyLock::new(|| {
+        array::from_fn(|number| {
+            let len = STEPS.iter().filter_map(|(_, lengths)| lengths[number]).max();
+            contents(BlobId::new(0, number as u64), len.unwrap_or_default())
+        })
+    });
 
     struct Changes<F>(F);
 
@@ -192,9 +207,9 @@ pub fn check_power_failures(test: &str, open: impl Fn(&Path) -> io::Result<Arc<d
 
         fn write(&self, directory: &Path, done: &mut dyn FnMut(&str)) -> Result<(), String> {
             let store = self.0(directory).expect("a new store opens");
-            let mut held = [None; 3];
+            let mut held = [None; BLOBS];
             for (_, wanted) in STEPS {
-                for number in (0..3).filter(|number| held[*number] != wanted[*number]) {
+                for number in (0..BLOBS).filter(|number| held[*number] != wanted[*number]) {
                     let id = [BlobId::new(0, number as u64)];
                     match wanted[number] {
                         Some(len) => put(&*store, &id, len),
@@ -202,6 +217,7 @@ pub fn check_power_failures(test: &str, open: impl Fn(&Path) -> io::Result<Arc<d
                     }
                 }
                 store.sync().expect("sync succeeds");
+                store.reclaim().expect("reclaim succeeds");
                 held = wanted;
                 done("");
             }
@@ -214,11 +230,13 @@ pub fn check_power_failures(test: &str, open: impl Fn(&Path) -> io::Result<Arc<d
                 Err(error) if notes.is_empty() && error.kind() == io::ErrorKind::InvalidData => return Ok(()),
                 opened => opened.map_err(|error| format!("the store cannot be opened again: {error}"))?,
             };
-            for number in 0..3 {
+            for number in 0..BLOBS {
                 let id = BlobId::new(0, number as u64);
-                let found = store.get(id).map_err(|error| error.to_string())?.map(Vec::from);
+                let found = store.get(id).map_err(|error| error.to_string())?;
                 let mut allowed = STEPS.iter().skip(notes.len().saturating_sub(1)).take(2);
-                if !allowed.any(|(_, lengths)| found == lengths[number].map(|len| contents(id, len))) {
+                if !allowed.any(|(_, lengths)| {
+                    found.as_deref() == lengths[number].map(|len| &CONTENTS[number][..len])
+                }) {
                     return Err(format!("{id} is lost, incomplete or back again"));
                 }
             }

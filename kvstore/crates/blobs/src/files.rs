@@ -1,9 +1,10 @@
 //! The size and format of an engine's files.
 
-use std::{fmt, fs, io, path::Path};
+use std::{fs, io, path::Path};
 
 /// The error for a store that is intact, but was written by another version of its engine.
-pub(crate) fn unsupported_format(detail: impl fmt::Display) -> io::Error {
+#[cfg(feature = "fjall")]
+pub(crate) fn unsupported_format(detail: impl std::fmt::Display) -> io::Error {
     let advice = "it was left unchanged, so run the release that wrote it, or rebuild this node";
     io::Error::new(io::ErrorKind::Unsupported, format!("its format is not supported ({detail}); {advice}"))
 }
@@ -14,7 +15,9 @@ pub(crate) fn disk_usage(path: &Path) -> io::Result<u64> {
         if !metadata.is_dir() {
             return Ok(allocated(&metadata));
         }
-        fs::read_dir(path)?.map(|entry| disk_usage(&entry?.path())).sum()
+        paxos::directory::with_descriptors(|| fs::read_dir(path))?
+            .map(|entry| disk_usage(&entry?.path()))
+            .sum()
     });
     match usage {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),

@@ -52,7 +52,7 @@ impl BlobStore for Wrong {
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        if self.0 == "removes on its own" { self.1.delete(&list(self, 3)) } else { Ok(()) }
+        if self.0 == "removes on its own" { self.1.delete(&list(self, 3)) } else { self.1.reclaim() }
     }
 }
 

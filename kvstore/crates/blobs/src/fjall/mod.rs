@@ -3,6 +3,7 @@
 
 mod error;
 mod journal;
+mod names;
 mod version;
 
 use std::{
@@ -10,7 +11,7 @@ use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -23,9 +24,12 @@ use fjall::{
     PersistMode,
     config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PinningPolicy},
 };
-use paxos::directory::{check_file, has_data};
+use paxos::directory::{check_file, has_data, with_descriptors};
 
-use self::error::to_io;
+use self::{
+    error::to_io,
+    names::{FILE_BYTES, Names, Reserving},
+};
 use crate::{BlobId, BlobStore, files, store::MAX_OPEN_FILES};
 
 /// Up to five memtables are in memory: the active one, two that wait for the disk, and two that are written
@@ -39,6 +43,8 @@ const STALENESS: f32 = 0.4;
 const MIN_GARBAGE_BYTES: u64 = 8 << 20;
 /// The open files reserved for journals, flushes and compactions.
 const OTHER_FILES: usize = 32;
+/// About as many as a flush and a compaction open.
+const WORKER_FILES: usize = 8;
 /// The disk format of this version of fjall.
 const FORMAT: u8 = 3;
 /// Shorter than any id, so it names no blob.
@@ -49,6 +55,7 @@ pub struct FjallBlobs {
     directory: PathBuf,
     blobs: Keyspace,
     database: Database,
+    names: Arc<Names>,
     /// The size of the blobs deleted since the last full compaction.
     garbage: AtomicU64,
     /// The bytes put since `put` last sealed the memtable.
@@ -61,15 +68,29 @@ impl FjallBlobs {
         check_format(directory)?;
         protect_blobs(directory)?;
         version::verify_all(directory)?;
+        // fjall's workers would flush an older journal at once, before any names can be reserved.
+        if journal::has_older(directory) {
+            let store = Self::with_workers(directory, 0)?;
+            store.reserve(0)?;
+            let tree = &store.blobs.tree;
+            tree.flush(&tree.get_flush_lock(), 0).map_err(|error| to_io(error.into()))?;
+        }
+        // One thread flushes while the other compacts.
+        Self::with_workers(directory, 2)
+    }
+
+    fn with_workers(directory: &Path, workers: usize) -> io::Result<Self> {
+        let names = Names::new(directory.join("keyspaces"));
         let open = || {
+            let filter = Arc::new(Reserving::new(Arc::clone(&names)));
             Database::builder(directory)
                 .cache_size(CACHE_BYTES)
                 .max_cached_files(Some(MAX_OPEN_FILES as usize - OTHER_FILES))
                 .max_journaling_size(64 << 20)
                 .journal_compression(CompressionType::None)
                 .manual_journal_persist(true)
-                // One thread flushes while the other compacts.
-                .worker_threads(2)
+                .with_compaction_filter_factories(Arc::new(move |_| Some(filter.clone())))
+                .worker_threads_unchecked(workers)
                 .open()
         };
         let mut database = open();
@@ -89,7 +110,19 @@ impl FjallBlobs {
         sync_directories(directory)?;
         // The count of garbage is not stored, so assume that the last process left some.
         let garbage = AtomicU64::new(blobs.disk_space());
-        Ok(Self { directory: directory.to_owned(), blobs, database, garbage, unsealed: Mutex::new(0) })
+        Ok(Self { directory: directory.to_owned(), blobs, database, names, garbage, unsealed: Mutex::new(0) })
+    }
+
+    /// Must precede each write, with its size, because any write can start a flush.
+    fn reserve(&self, added: u64) -> io::Result<()> {
+        self.names.reserve(self.database.write_buffer_size() + added)
+    }
+
+    /// Starts a flush. A worker that cannot open a file fails until the store is reopened, so this first waits for descriptors.
+    fn seal(&self) -> fjall::Result<()> {
+        let open = |_| fs::read_dir(&self.directory);
+        drop(with_descriptors(|| (0..WORKER_FILES).map(open).collect::<io::Result<Vec<_>>>())?);
+        self.blobs.rotate_memtable().map(drop)
     }
 
     /// Seals a full memtable, after waiting for the disk if it is behind. fjall leaves sealing to its
@@ -106,15 +139,16 @@ impl FjallBlobs {
             thread::sleep(Duration::from_millis(1));
         }
         *unsealed = 0;
-        self.blobs.rotate_memtable().map(drop)
+        self.seal()
     }
 
     /// Writes the memtable to disk. fjall also takes this opportunity to delete the files that compactions
     /// have replaced.
     fn flush(&self) -> fjall::Result<()> {
+        self.reserve(0)?;
         // fjall does not flush an empty memtable, so write a tombstone first.
         self.blobs.remove(UNUSED_KEY)?;
-        self.blobs.rotate_memtable()?;
+        self.seal()?;
         // Bounded, because concurrent writes may seal further memtables.
         for _ in 0..500 {
             if self.blobs.sealed_memtable_count() == 0 {
@@ -200,7 +234,7 @@ fn sync_directories(directory: &Path) -> io::Result<()> {
 fn keyspace_options() -> KeyspaceCreateOptions {
     let separation = KvSeparationOptions::default()
         .separation_threshold(128)
-        .file_target_size(32 << 20)
+        .file_target_size(FILE_BYTES)
         .staleness_threshold(STALENESS)
         .age_cutoff(0.5);
     KeyspaceCreateOptions::default()
@@ -240,8 +274,10 @@ impl BlobStore for FjallBlobs {
         for &(id, blob) in blobs {
             batch.insert(&self.blobs, to_key(id), blob);
         }
+        let bytes = blobs.iter().map(|(_, blob)| blob.len() as u64).sum();
+        self.reserve(bytes)?;
         batch.commit().map_err(to_io)?;
-        self.throttle(blobs.iter().map(|(_, blob)| blob.len() as u64).sum()).map_err(to_io)
+        self.throttle(bytes).map_err(to_io)
     }
 
     fn get(&self, id: BlobId) -> io::Result<Option<Bytes>> {
@@ -256,18 +292,22 @@ impl BlobStore for FjallBlobs {
             garbage += u64::from(self.blobs.size_of(key).ok().flatten().unwrap_or(0));
             batch.remove(&self.blobs, key);
         }
+        self.reserve(0)?;
         batch.commit().map_err(to_io)?;
         self.garbage.fetch_add(garbage, Relaxed);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.database.persist(PersistMode::SyncAll).map_err(to_io)
+        self.database.persist(PersistMode::SyncAll).map_err(to_io)?;
+        self.names.sync()
     }
 
     fn list(&self, from: BlobId, limit: usize) -> io::Result<Vec<BlobId>> {
-        let group = self.blobs.range(to_key(from)..=to_key(BlobId::new(from.group, u64::MAX)));
-        group.take(limit).map(|entry| to_id(&entry.key().map_err(to_io)?)).collect()
+        with_descriptors(|| {
+            let group = self.blobs.range(to_key(from)..=to_key(BlobId::new(from.group, u64::MAX)));
+            group.take(limit).map(|entry| to_id(&entry.key().map_err(to_io)?)).collect()
+        })
     }
 
     fn disk_usage(&self) -> io::Result<u64> {
@@ -323,5 +363,51 @@ mod tests {
         store.delete(&ids).unwrap();
         store.reclaim().unwrap();
         assert!(files() < 1 << 20, "{} bytes remain", files());
+    }
+
+    /// The blob files that have data, or those that have none.
+    fn blob_files(directory: &Path, has_data: bool) -> Vec<PathBuf> {
+        let paths = directory.join("keyspaces/1/blobs").read_dir().unwrap().map(|it| it.unwrap().path());
+        paths.filter(|path| path.metadata().is_ok_and(|it| (it.len() > 0) == has_data)).collect()
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn flushes_and_compactions_fill_only_files_that_were_reserved() {
+        let directory = tempfile::tempdir().unwrap();
+        let id = |number| BlobId::new(0, number);
+        for start in [0, 100] {
+            let store = FjallBlobs::open(directory.path()).unwrap();
+            for number in (start..start + 100).step_by(2) {
+                store.put(&[(id(number), &[1; 200]), (id(number + 1), &[2; 200])]).unwrap();
+                store.delete(&[id(number.saturating_sub(1))]).unwrap();
+                let known = [false, true].map(|has_data| blob_files(directory.path(), has_data)).concat();
+                assert!(blob_files(directory.path(), false).len() < 50);
+                store.flush().unwrap();
+                if number % 10 == 0 {
+                    store.blobs.major_compact().unwrap();
+                }
+                assert!(
+                    blob_files(directory.path(), true).iter().all(|file| known.contains(file)),
+                    "{number}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_older_journal_is_flushed_before_the_workers_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let id = BlobId::new(0, 1);
+        let store = FjallBlobs::with_workers(directory.path(), 0).unwrap();
+        store.put(&[(id, &[7; 1000])]).unwrap();
+        store.sync().unwrap();
+        drop(store);
+        // As after a crash between the start of the next journal and the flush.
+        fs::write(directory.path().join("1.jnl"), []).unwrap();
+        let store = FjallBlobs::open(directory.path()).unwrap();
+        assert_eq!((store.blobs.sealed_memtable_count(), store.blobs.blob_file_count()), (0, 1));
+        assert_eq!(store.get(id).unwrap().unwrap(), [7; 1000][..]);
     }
 }

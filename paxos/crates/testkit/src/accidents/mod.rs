@@ -85,7 +85,9 @@ fn survive(
     }
     let root = nodes.directory();
     let aside = tempfile::tempdir().expect("a temporary directory");
-    let path = random.choice(files::by_kind(&root).remove(kind)?).filter(|path| accident.can_affect(path))?;
+    let mut paths = files::by_kind(&root).remove(kind)?;
+    paths.retain(|path| accident.can_affect(path));
+    let path = random.choice(paths)?;
     println!("{accident:?}: {}", path.display());
     if accident == Accident::Older {
         files::copy(&path, &aside.path().join(files::OLDER));
