@@ -16,6 +16,7 @@ mod lifecycle;
 mod listeners;
 mod open_files;
 mod restore;
+mod scrub;
 mod serving;
 mod sharding;
 mod stranded;

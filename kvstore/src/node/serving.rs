@@ -11,7 +11,7 @@ use super::{
     config::Config,
     groups,
     listeners::Addresses,
-    open_files,
+    open_files, scrub,
     sharding::Sharding,
     stranded,
     values::{Machines, Maintenance},
@@ -115,6 +115,7 @@ impl Serving {
             OptionFuture::from(self.values.clone().map(maintain)),
             OptionFuture::from(self.sharding.as_ref().map(Sharding::run)),
             cluster.maintain_directory(),
+            scrub::run(cluster, self.config.scrub_interval, self.config.scrub_bytes_per_second),
             self.server.enforce_quota(self.config.storage, &self.config.data_dir),
             cluster.replicas.for_each(|replica| poison::log_suspects(replica.group().clone())),
         );

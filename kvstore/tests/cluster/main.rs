@@ -7,11 +7,15 @@ mod capacity;
 mod changes;
 mod crashes;
 mod damage;
+#[cfg(all(target_os = "linux", feature = "wal", feature = "fjall"))]
+mod descriptors;
 #[cfg(feature = "wal")]
 mod divergence;
 mod everything;
 mod eviction;
 mod failover;
+#[cfg(all(target_os = "linux", feature = "wal", feature = "fjall"))]
+mod flipped_bits;
 mod identity;
 mod load;
 #[cfg(all(target_os = "linux", feature = "wal", feature = "fjall"))]

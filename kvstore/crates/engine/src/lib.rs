@@ -121,6 +121,7 @@ pub use self::{
         reply_budget::ReplyBudget,
         residency::{Prefetch, may_read_values},
         restore::{BackupRecord, restore_record, try_restore_record},
+        scrub::{ScrubPosition, ScrubStep},
         state_machine::{Machine, session_limits},
     },
     spec::{

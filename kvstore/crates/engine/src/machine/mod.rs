@@ -10,6 +10,7 @@ pub(crate) mod replay;
 pub(crate) mod reply_budget;
 pub(crate) mod residency;
 pub(crate) mod restore;
+pub(crate) mod scrub;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
 #[cfg(test)]

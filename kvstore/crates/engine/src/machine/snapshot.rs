@@ -41,8 +41,8 @@ use paxos::{SnapshotSource, placement::Map};
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
-    ChangeSettings, ChangeStream, Changes, Functions, Import, Keyspace, Kind, Lag, Loader, MemoryLimit,
-    NodeAddresses, Pins, Record, Store, StringBuf, StringRef, Tables, Users,
+    ChangeSettings, ChangeStream, Changes, Damage, Functions, Import, Keyspace, Kind, Lag, Loader,
+    MemoryLimit, NodeAddresses, Part, Record, Store, StringBuf, Tables, Users,
     tier::{Disk, StubReader, StubWriter, catch_disk_errors},
 };
 
@@ -57,7 +57,7 @@ const MAX_STRING_BYTES: usize = 1 << 30;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// A clone of the store that is waiting to be written.
-pub(super) struct Frozen(pub(super) Store);
+pub(super) struct Frozen(pub(super) Store, pub(super) Damage);
 
 /// The section types of format 2.
 const END: u64 = 0;
@@ -97,12 +97,20 @@ const MAX_UNSEALED_BYTES: usize = 1 << 20;
 
 impl SnapshotSource for Frozen {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        catch_disk_errors(|| write(self.0, to, None))?
+        catch_disk_errors(|| write(self.0, to, None, &self.1))?
     }
 }
 
 /// Writes a snapshot or, with `stubs`, the index of a checkpoint.
-pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWriter>) -> io::Result<()> {
+///
+/// Fails at a value that no longer matches its digest, and reports it to `damage`. A restore computes new digests, so it would
+/// take that value for the right one, and the log that has the right one would be trimmed.
+pub(super) fn write(
+    mut store: Store,
+    to: &mut dyn Write,
+    stubs: Option<StubWriter>,
+    damage: &Damage,
+) -> io::Result<()> {
     let mut out = Writer(BufWriter::with_capacity(64 << 10, Checksummed::new(to)));
     if store.behavior().has_only_strings && stubs.is_none() {
         out.bytes(FIRST_FORMAT)?;
@@ -112,7 +120,10 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
         for record in store.database(0).iter() {
             out.number(record.revision())?;
             out.string(record.key())?;
-            out.string(&record.string(&Pins::bulk()).read_all())?;
+            write_intact(record, damage, |part| match part {
+                Part::Flat(value) => out.string(value),
+                _ => Err(invalid("cluster version 1 has only strings in one piece")),
+            })?;
         }
         write_nodes(&mut out, &store)?;
     } else {
@@ -134,7 +145,7 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
                     out.number(STUB)?;
                     return out.string(&stub);
                 }
-                write_value(&mut out, record)
+                write_value(&mut out, record, damage)
             })?;
         }
         out.section(NODES, store.nodes.len() as u64)?;
@@ -160,7 +171,7 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
             out.section(MEMORY_LIMIT, 1)?;
             limit.numbers().into_iter().try_for_each(|number| out.number(number))?;
         }
-        write_changes(&mut out, &store.changes)?;
+        write_changes(&mut out, &store.changes, damage)?;
         if let Some(map) = &store.placement {
             out.section(PLACEMENT, 1)?;
             out.string(&map.to_bytes())?;
@@ -181,28 +192,27 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
     inner.flush()
 }
 
-fn write_value(out: &mut Writer<impl Write>, record: &Record) -> io::Result<()> {
-    let pins = Pins::bulk();
-    match (record.kind(), record.string(&pins)) {
-        (_, StringRef::Chunked(chunks, _)) => {
-            out.number(SPARSE_STRING)?;
-            out.number(record.string_len() as u64)?;
-            out.number(chunks.count_pieces() as u64)?;
-            chunks.visit_pieces(|offset, piece| out.number(offset as u64).and_then(|()| out.string(piece)))
+fn write_intact(
+    record: &Record,
+    damage: &Damage,
+    write: impl FnMut(Part<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    if record.read_parts(write)?.is_intact { Ok(()) } else { Err(damage.report_record(record)) }
+}
+
+fn write_value(out: &mut Writer<impl Write>, record: &Record, damage: &Damage) -> io::Result<()> {
+    write_intact(record, damage, |part| match part {
+        Part::Flat(value) => out.number(Kind::String.number().into()).and_then(|()| out.string(value)),
+        Part::Chunked { len, pieces } => {
+            [SPARSE_STRING, len as u64, pieces as u64].into_iter().try_for_each(|number| out.number(number))
         }
-        (Kind::String, string) => {
-            out.number(Kind::String.number().into())?;
-            out.string(&string.read_all())
+        Part::Piece(offset, piece) => out.number(offset as u64).and_then(|()| out.string(piece)),
+        Part::Collection(kind) => {
+            out.number(kind.number().into()).and_then(|()| out.number(kind.tables() as u64))
         }
-        (kind, _) => {
-            out.number(kind.number().into())?;
-            out.number(kind.tables() as u64)?;
-            (0..kind.tables()).map(|table| record.tables(&pins).table(table)).try_for_each(|rows| {
-                out.number(rows.len() as u64)?;
-                rows.visit_all(|row| out.string(row.key).and_then(|()| out.string(row.value)))
-            })
-        }
-    }
+        Part::Table(rows) => out.number(rows as u64),
+        Part::Row(row) => out.string(row.key).and_then(|()| out.string(row.value)),
+    })
 }
 
 fn write_functions(out: &mut Writer<impl Write>, functions: &Functions) -> io::Result<()> {
@@ -214,7 +224,7 @@ fn write_functions(out: &mut Writer<impl Write>, functions: &Functions) -> io::R
     functions.sources().try_for_each(|source| out.string(source))
 }
 
-fn write_changes(out: &mut Writer<impl Write>, changes: &Changes) -> io::Result<()> {
+fn write_changes(out: &mut Writer<impl Write>, changes: &Changes, damage: &Damage) -> io::Result<()> {
     if changes.settings_revision == 0 {
         return Ok(());
     }
@@ -227,7 +237,7 @@ fn write_changes(out: &mut Writer<impl Write>, changes: &Changes) -> io::Result<
     out.number(settings.max_value_bytes)?;
     out.number(record.revision())?;
     out.string(record.key())?;
-    write_value(out, record)
+    write_value(out, record, damage)
 }
 
 fn write_nodes(out: &mut Writer<impl Write>, store: &Store) -> io::Result<()> {

@@ -22,6 +22,7 @@ use super::{
     reader::{Reader, answer_observed},
     reply_budget::{DROPPED, ReplyBudget},
     residency::{self, Prefetch},
+    scrub::{ScrubPosition, ScrubStep},
     snapshot,
     tier::{Access, Tier},
 };
@@ -29,7 +30,7 @@ use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, FCALL, apply_entry, regist
 use crate::exec::{Event, EventBuffer, Operation};
 use crate::spec::{Header, codec};
 use crate::store::{
-    CHUNK_BYTES, PREFETCH_BATCH, Share, Store, UsageTracker, key_hash,
+    CHUNK_BYTES, Damage, PREFETCH_BATCH, Share, Store, UsageTracker, key_hash,
     tier::{ValueCache, catch_disk_errors, without_waiting},
 };
 
@@ -75,6 +76,8 @@ pub struct Machine {
     is_declared_fast: Cell<bool>,
     /// `None` if all values are in memory.
     tier: Option<Tier>,
+    /// What the scrub, a snapshot or a listing has found in `store`.
+    damage: Damage,
 }
 
 /// What a tracker currently counts for a machine. It is subtracted when the machine is dropped.
@@ -141,6 +144,12 @@ impl Machine {
     /// before proposing them: a write that reads the disk while it is applied delays all commands after it.
     pub fn prefetch(&self, entries: &[Bytes]) -> Option<Prefetch> {
         self.store.has_unloaded_values().then(|| Prefetch::new(&self.store, entries))?
+    }
+
+    /// The work that verifies the next few values against their digests. If it finds damage, the machine's
+    /// [`health`](StateMachine::health) reports that, and the replica takes a peer's state.
+    pub fn scrub(&self, from: ScrubPosition) -> ScrubStep {
+        ScrubStep::new(&self.store, from, self.damage.clone())
     }
 
     /// The replicated data.
@@ -211,6 +220,12 @@ impl Machine {
 
     fn is_cache_full(&self) -> bool {
         self.tier.as_ref().is_some_and(|tier| tier.disk().cache().is_full())
+    }
+
+    /// Fails once a command or a snapshot could not read a value.
+    fn disk_health(&self) -> Result<(), MachineError> {
+        let damage = self.tier.as_ref().and_then(|tier| tier.disk().damage());
+        damage.map_or(Ok(()), |damage| Err(MachineError(format!("the values on disk are damaged: {damage}"))))
     }
 
     fn tier(&mut self) -> Result<(&mut Tier, &Store), MachineError> {
@@ -312,8 +327,8 @@ impl StateMachine for Machine {
     }
 
     fn health(&self) -> Result<(), MachineError> {
-        let damage = self.tier.as_ref().and_then(|tier| tier.disk().damage());
-        damage.map_or(Ok(()), |damage| Err(MachineError(format!("the values on disk are damaged: {damage}"))))
+        self.disk_health()?;
+        self.damage.get().map_or(Ok(()), |why| Err(MachineError::damaged(why)))
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
@@ -332,7 +347,7 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        self.health()?;
+        self.disk_health()?;
         // Another group may have filled the cache since the run was declared fast. The next run then waits
         // for the disk instead.
         let may_wait = !self.is_declared_fast.get() && !chosen.commands.is_empty();
@@ -343,7 +358,7 @@ impl StateMachine for Machine {
         }
         match catch_disk_errors(|| self.apply_run(chosen, replies)) {
             Ok(result) => result?,
-            Err(error) => return self.health().and(Err(MachineError(error.to_string()))),
+            Err(error) => return self.disk_health().and(Err(MachineError(error.to_string()))),
         }
         if was_full && let Some(tier) = &self.tier {
             // After an error the values stay in memory, and the cache's thread retries.
@@ -369,7 +384,11 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        Ok(Box::new(snapshot::Frozen(self.store.clone())))
+        // It would fail at the same value, or halt the group there.
+        if let Some(why) = self.damage.get() {
+            return Err(MachineError::new(why));
+        }
+        Ok(Box::new(snapshot::Frozen(self.store.clone(), self.damage.clone())))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
@@ -379,6 +398,7 @@ impl StateMachine for Machine {
         // Free the old state first, so that a node never needs memory for both. A machine whose restore
         // fails is not used again.
         self.store = Store::default();
+        self.damage = Damage::default();
         self.store = catch_disk_errors(|| snapshot::read(from, disk, None))
             .flatten()
             .map_err(|error| MachineError::new(error.to_string()))?;
@@ -396,7 +416,7 @@ impl StateMachine for Machine {
     }
 
     fn freeze_contents(&self) -> Option<Box<dyn paxos::comparison::Contents>> {
-        Some(Box::new(crate::store::contents::Listed(self.store.clone())))
+        Some(Box::new(crate::store::contents::Listed(self.store.clone(), self.damage.clone())))
     }
 
     /// The digest is replicated behavior: only a new cluster version may change how it is computed.
@@ -413,12 +433,14 @@ impl Persistent for Machine {
 
     fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
         let applied = self.applied;
-        self.tier().and_then(|(tier, store)| tier.set_provenance(provenance, store, applied))
+        let damage = self.damage.clone();
+        self.tier().and_then(|(tier, store)| tier.set_provenance(provenance, store, applied, damage))
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         let applied = self.applied;
-        self.tier().and_then(|(tier, store)| tier.checkpoint(store, applied))
+        let damage = self.damage.clone();
+        self.tier().and_then(|(tier, store)| tier.checkpoint(store, applied, damage))
     }
 
     fn checkpoint_bytes(&mut self) -> u64 {

@@ -9,7 +9,7 @@ use paxos::{MachineError, Provenance, Slot, SnapshotSource};
 
 use super::snapshot;
 use crate::store::{
-    Store,
+    Damage, Store,
     tier::{Begun, Disk, Index, Opened, ValueCache, catch_disk_errors},
 };
 
@@ -73,13 +73,14 @@ impl Tier {
         provenance: Provenance,
         store: &Store,
         applied: Slot,
+        damage: Damage,
     ) -> Result<(), MachineError> {
         self.check_writable()?;
         self.provenance = Some(provenance);
         let saved = if self.opened_at == Some(applied) {
             self.index.replace_header(&encode_header(applied, self.provenance))
         } else {
-            self.checkpoint(store, applied)?.write_to(&mut io::sink())
+            self.checkpoint(store, applied, damage)?.write_to(&mut io::sink())
         };
         saved.map_err(|error| MachineError(format!("cannot write a checkpoint: {error}")))
     }
@@ -88,11 +89,12 @@ impl Tier {
         &self,
         store: &Store,
         applied: Slot,
+        damage: Damage,
     ) -> Result<Box<dyn SnapshotSource>, MachineError> {
         self.check_writable()?;
         let index = self.index.clone();
         let header = encode_header(applied, self.provenance);
-        Ok(Box::new(Checkpoint { begun: index.begin(), index, header, store: store.clone() }))
+        Ok(Box::new(Checkpoint { begun: index.begin(), index, header, store: store.clone(), damage }))
     }
 
     fn check_writable(&self) -> Result<(), MachineError> {
@@ -120,12 +122,13 @@ struct Checkpoint {
     begun: Begun,
     header: Vec<u8>,
     store: Store,
+    damage: Damage,
 }
 
 /// Everything goes to the blob store, and nothing to the library's checkpoint file.
 impl SnapshotSource for Checkpoint {
     fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
-        let Self { index, begun, header, store } = *self;
-        index.save(begun, &header, |to, stubs| snapshot::write(store, to, Some(stubs)))
+        let Self { index, begun, header, store, damage } = *self;
+        index.save(begun, &header, |to, stubs| snapshot::write(store, to, Some(stubs), &damage))
     }
 }

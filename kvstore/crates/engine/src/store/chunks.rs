@@ -182,7 +182,11 @@ impl Chunks {
 
     /// A digest that depends only on the bytes and their number.
     pub(super) fn digest(&self) -> u128 {
-        u128::from(self.digest) << 64 | self.len as u128
+        self.digest_with(self.digest)
+    }
+
+    fn digest_with(&self, blocks: u64) -> u128 {
+        u128::from(blocks) << 64 | self.len as u128
     }
 
     /// The bytes in `range`, which must lie within the string and within one chunk.
@@ -221,9 +225,29 @@ impl Chunks {
         &self,
         mut visit: impl FnMut(usize, &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
+        self.visit_chunks(|offset, _, piece| visit(offset, piece))
+    }
+
+    /// Like [`visit_pieces`](Self::visit_pieces), and computes the [`digest`](Self::digest) from the chunks.
+    pub(super) fn read_pieces<E>(
+        &self,
+        mut visit: impl FnMut(usize, &[u8]) -> Result<(), E>,
+    ) -> Result<u128, E> {
+        let mut blocks = 0_u64;
+        self.visit_chunks(|offset, chunk, piece| {
+            blocks = blocks.wrapping_add(blocks_digest(offset, chunk));
+            visit(offset, piece)
+        })?;
+        Ok(self.digest_with(blocks))
+    }
+
+    /// `visit` gets the offset, the whole chunk, and its part within the string.
+    fn visit_chunks<E>(&self, mut visit: impl FnMut(usize, &[u8], &[u8]) -> Result<(), E>) -> Result<(), E> {
         self.pages().try_for_each(|(index, page)| {
             let offset = index * CHUNK_BYTES;
-            visit(offset, &page.read(&Pins::bulk())[..CHUNK_BYTES.min(self.len - offset)])
+            let pins = Pins::bulk();
+            let chunk = page.read(&pins);
+            visit(offset, chunk, &chunk[..CHUNK_BYTES.min(self.len - offset)])
         })
     }
 

@@ -5,21 +5,27 @@ use paxos::{
     comparison::{Contents, Visit},
 };
 
-use super::state::Store;
+use super::{damage::Damage, state::Store};
 
-pub(crate) struct Listed(pub(crate) Store);
+pub(crate) struct Listed(pub(crate) Store, pub(crate) Damage);
 
-/// A value appears as its digest, so none is read from disk.
+/// A value appears as the digest of its present bytes. If it is intact, that is the cached digest, which releases up to 0.2.6
+/// list.
 impl Contents for Listed {
     fn list(self: Box<Self>, visit: &mut Visit<'_>) -> Result<(), MachineError> {
-        for (database, keyspace) in self.0.databases() {
-            for record in keyspace.iter() {
+        let Self(mut store, damage) = *self;
+        damage.check_rest(&store).into_iter().try_for_each(|name| visit(name, "damaged"))?;
+        for (database, keyspace) in store.take_databases() {
+            // Draining releases the old values of keys that are overwritten meanwhile.
+            keyspace.drain(|record| {
+                let digest = damage
+                    .check_record(record, |_| Ok(()))
+                    .map_or_else(|_| "unreadable".into(), |digest| format!("digest {digest:016x}"));
                 let expiry =
                     record.expires_at().map(|time| format!(", expires at {time}")).unwrap_or_default();
-                let value =
-                    format!("{:?}, digest {:016x}{expiry}", record.kind(), record.contribution().digest);
-                visit(&format!("db{database} \"{}\"", record.key().escape_ascii()), &value)?;
-            }
+                let value = format!("{:?}, {digest}{expiry}", record.kind());
+                visit(&format!("db{database} \"{}\"", record.key().escape_ascii()), &value)
+            })?;
         }
         Ok(())
     }

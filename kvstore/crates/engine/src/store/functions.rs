@@ -93,6 +93,12 @@ impl Functions {
         Self::new(revision, sources.into_iter().map(load))
     }
 
+    /// Whether the sources still match the digest.
+    pub(crate) fn is_intact(&self) -> bool {
+        self.0.libraries.is_empty()
+            || self.sources().map(key_hash).fold(mix(self.0.revision), u64::wrapping_add) == self.0.digest
+    }
+
     /// The number of changes so far.
     pub fn revision(&self) -> u64 {
         self.0.revision

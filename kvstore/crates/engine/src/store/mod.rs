@@ -9,6 +9,7 @@ pub(crate) mod changes;
 mod chunks;
 pub(crate) mod contents;
 pub(crate) mod cursor;
+mod damage;
 pub(crate) mod digest;
 mod expiry;
 mod footprint;
@@ -40,6 +41,7 @@ pub(crate) use self::{
     changes::{ChangeSettings, ChangeStream, Changes, Staged},
     chunks::{CHUNK_BYTES, is_zero},
     cursor::Cursor,
+    damage::Damage,
     digest::{key_hash, mix},
     functions::{Functions, MAX_LIBRARY_SOURCE_BYTES},
     import::Import,
@@ -48,7 +50,7 @@ pub(crate) use self::{
     lag::Lag,
     memory::{Evictable, MemoryLimit},
     prefetch::PREFETCH_BATCH,
-    record::{FIELD_EXPIRY_TABLE, MESSAGE_EXPIRY_PREFIX, MESSAGE_EXPIRY_TABLE, POSITION_BITS, Record},
+    record::{FIELD_EXPIRY_TABLE, MESSAGE_EXPIRY_PREFIX, MESSAGE_EXPIRY_TABLE, POSITION_BITS, Part, Record},
     settings::Settings,
     state::{NodeAddresses, Store, Totals},
     string::{StringBuf, StringRef},

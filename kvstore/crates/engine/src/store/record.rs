@@ -1,11 +1,13 @@
 //! A key with its value and metadata.
 
+mod reading;
 mod stub;
 
 use std::{borrow::Cow, cmp::Ordering, fmt, mem, ops::Range, sync::OnceLock};
 
 use triomphe::Arc;
 
+pub(crate) use self::reading::Part;
 use self::stub::Packed;
 use super::{
     chunks::Chunks,
@@ -141,7 +143,7 @@ impl Record {
         revision: u64,
         expires_at: Option<u64>,
     ) -> Self {
-        let digest = chunks_digest(key_digest(name.hash, expires_at), &chunks, revision);
+        let digest = chunks_digest(key_digest(name.hash, expires_at), chunks.digest(), revision);
         Self::of_body(name, Kind::String, Body::Chunks(Box::new(chunks)), revision, digest, expires_at)
     }
 
@@ -152,7 +154,7 @@ impl Record {
             && let Large { head, body: Body::Chunks(chunks) } = Arc::make_mut(large)
         {
             chunks.write(offset, part);
-            set_head(head, revision, chunks_digest(key_digest, chunks, revision));
+            set_head(head, revision, chunks_digest(key_digest, chunks.digest(), revision));
         }
     }
 
@@ -175,7 +177,7 @@ impl Record {
         set_head(
             scratch,
             revision,
-            tables_digest(key_digest(name.hash, expires_at), kind, &tables, revision),
+            tables_digest(key_digest(name.hash, expires_at), kind, tables.sums().1, revision),
         );
         let stored = if tables.are_small() {
             tables.pack(scratch);
@@ -223,7 +225,7 @@ impl Record {
                 set_head(
                     head,
                     revision,
-                    tables_digest(key_digest(hash, expires_at), kind, &tables, revision),
+                    tables_digest(key_digest(hash, expires_at), kind, tables.sums().1, revision),
                 );
                 *trees = tables.into_tables();
             }
@@ -515,13 +517,12 @@ fn seal(bytes: &mut [u8], value_at: usize, key_hash: u64, revision: u64, expires
 }
 
 /// The digest of a string record that is stored in chunks.
-fn chunks_digest(key_digest: u64, chunks: &Chunks, revision: u64) -> u64 {
-    record_digest(!key_digest, &chunks.digest().to_le_bytes(), revision)
+fn chunks_digest(key_digest: u64, content: u128, revision: u64) -> u64 {
+    record_digest(!key_digest, &content.to_le_bytes(), revision)
 }
 
 /// The digest of a collection record.
-fn tables_digest(key_digest: u64, kind: Kind, tables: &Tables, revision: u64) -> u64 {
-    let (_, content) = tables.sums();
+fn tables_digest(key_digest: u64, kind: Kind, content: u64, revision: u64) -> u64 {
     record_digest(key_digest ^ mix(kind.number().into()), &content.to_le_bytes(), revision)
 }
 

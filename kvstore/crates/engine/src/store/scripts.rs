@@ -103,6 +103,11 @@ impl Scripts {
         self.cached.values().map(|cached| (cached.used, &*cached.source))
     }
 
+    /// Whether each source still has its SHA-1.
+    pub(crate) fn is_intact(&self) -> bool {
+        self.cached.iter().all(|(sha, cached)| sha1::hex(&cached.source).as_bytes() == sha)
+    }
+
     /// A hash of the scripts and their eviction order.
     pub(crate) fn digest(&self) -> u64 {
         let digest =

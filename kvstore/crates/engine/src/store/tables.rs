@@ -149,8 +149,13 @@ impl Tables {
 pub(super) fn sums(tables: &[Table]) -> (usize, u64) {
     tables.iter().fold((0, 0), |(bytes, digest), table| {
         let sums = table.summary();
-        (bytes + sums.bytes, mix(digest ^ sums.digest))
+        (bytes + sums.bytes, add_table(digest, sums.digest))
     })
+}
+
+/// Extends the digest of a collection's content by that of its next table.
+pub(super) fn add_table(content: u64, table: u64) -> u64 {
+    mix(content ^ table)
 }
 
 /// The total size of packed tables, counted as in [`sums`].

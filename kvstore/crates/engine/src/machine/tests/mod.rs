@@ -17,6 +17,7 @@ mod peak_memory;
 mod redis_8;
 mod scans;
 mod scripts;
+mod scrub;
 mod strings;
 mod tiered;
 mod typed;

@@ -20,5 +20,6 @@ pub(crate) use self::{
     rows::Rows,
     run::Row,
     scan::Choice,
+    summary::Summary,
     tree::{Edge, Table},
 };

@@ -6,7 +6,7 @@ use crate::store::digest::row_digest;
 /// A summary of a sequence of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
-    pub(super) rows: usize,
+    pub(in crate::store) rows: usize,
     /// The total encoded size.
     pub(crate) bytes: usize,
     /// Depends on the rows and their order, but not on how they are distributed over nodes.
@@ -16,7 +16,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(super) const NONE: Self = Self { rows: 0, bytes: 0, digest: 0, power: 1 };
+    pub(in crate::store) const NONE: Self = Self { rows: 0, bytes: 0, digest: 0, power: 1 };
 
     /// Order affects the digest only for rows without keys. Keyed rows use a plain sum, which is cheaper to
     /// maintain.
@@ -25,7 +25,7 @@ impl Summary {
         Self { rows: 1, bytes: row.bytes(), digest: row_digest(row.key, row.value), power }
     }
 
-    pub(super) fn then(self, next: Self) -> Self {
+    pub(in crate::store) fn then(self, next: Self) -> Self {
         Self {
             rows: self.rows + next.rows,
             bytes: self.bytes + next.bytes,

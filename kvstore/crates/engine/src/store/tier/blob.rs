@@ -116,7 +116,11 @@ impl Blob {
 
     fn read(&self) -> Buffer {
         interrupt::before_waiting();
-        let bytes = self.0.disk.read(self.0.number, Some(self.len()));
+        let bytes = if interrupt::is_checking() {
+            self.0.disk.cache().read(self.id(), Some(self.len()))
+        } else {
+            self.0.disk.read(self.0.number, Some(self.len()))
+        };
         Arc::new(bytes.unwrap_or_else(|error| interrupt::fail(error)))
     }
 

@@ -23,6 +23,8 @@ enum Mode {
     Trial(usize),
     /// Like `Waiting`, for a run whose result is discarded. Holds the bytes that it may still load.
     Prefetch(usize),
+    /// Like `Waiting`, for a check that reports a failed read itself.
+    Checking,
 }
 
 thread_local! {
@@ -57,6 +59,20 @@ pub(crate) fn load_at_most(max_bytes: usize, work: impl FnOnce()) {
     run_in(Mode::Prefetch(max_bytes), work);
 }
 
+/// Like [`catch_disk_errors`], but a failed read does not halt the group: no command needs that value yet, and this may be
+/// the only copy of all others. `read` must not modify a store.
+pub(crate) fn checking<T>(read: impl FnOnce() -> T) -> io::Result<T> {
+    let before = MODE.replace(Mode::Checking);
+    let result = catch_unwind(AssertUnwindSafe(|| catch_disk_errors(read)));
+    MODE.set(before);
+    result.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+/// True inside [`checking`].
+pub(super) fn is_checking() -> bool {
+    matches!(MODE.get(), Mode::Checking)
+}
+
 fn run_in<T>(mode: Mode, read: impl FnOnce() -> T) -> Option<T> {
     let before = MODE.replace(mode);
     let result = catch_unwind(AssertUnwindSafe(read));
@@ -79,14 +95,14 @@ pub(super) fn count_blob(bytes: usize) {
     let left = match MODE.get() {
         Mode::Trial(left) => left.checked_sub(1).map(Mode::Trial),
         Mode::Prefetch(left) => (left > 0).then(|| Mode::Prefetch(left.saturating_sub(bytes))),
-        Mode::Waiting | Mode::NotWaiting => return,
+        Mode::Waiting | Mode::NotWaiting | Mode::Checking => return,
     };
     MODE.set(left.unwrap_or_else(|| resume_unwind(Box::new(Abandoned))));
 }
 
 /// False inside [`without_waiting`] and [`would_wait`].
 pub(super) fn may_wait() -> bool {
-    matches!(MODE.get(), Mode::Waiting | Mode::Prefetch(_))
+    matches!(MODE.get(), Mode::Waiting | Mode::Prefetch(_) | Mode::Checking)
 }
 
 /// Unwinds to the enclosing [`without_waiting`] or [`would_wait`], if there is one.

@@ -70,6 +70,6 @@ pub(crate) use self::{
     cache::ValueCache,
     disk::Disk,
     index::{Begun, Index, Opened, StubReader, StubWriter},
-    interrupt::{catch_disk_errors, is_trial, load_at_most, without_waiting, would_wait},
+    interrupt::{catch_disk_errors, checking, is_trial, load_at_most, without_waiting, would_wait},
     pins::Pins,
 };
