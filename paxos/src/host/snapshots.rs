@@ -21,6 +21,7 @@ use super::{
     context::Context,
     end::End,
     fault::Fault,
+    health::Cause,
     io::{Answer, Io},
     job::{ChunkRequest, Done, Job, JobKind, Saved},
     store::{self, Cancel, CancelOnDrop},
@@ -137,7 +138,11 @@ impl Snapshots {
         if let Some(why) = self.off.clone() {
             return Some(SnapshotError::Off(why));
         }
-        if let Some((_, why)) = cx.group.refusal(Need::Recent) {
+        // A disputed state may be the right one, and another release may not replay it.
+        let health = &cx.group.health;
+        let is_only_doubted =
+            cx.group.is_suspended && !health.has(Cause::Paused) && !health.has(Cause::Standby);
+        if let Some((_, why)) = cx.group.refusal(Need::Recent).filter(|_| !is_only_doubted) {
             return Some(SnapshotError::Stopped(why));
         }
         // The machine may persist its own state, at a slot that log replay has not reached yet.

@@ -263,6 +263,11 @@ impl Cluster {
         self.groups(shard).into_iter().filter(|group| Some(group.node().0) != self.witness).collect()
     }
 
+    /// Nobody may serve in a dispute.
+    pub(crate) fn is_disputed(&self, shard: GroupId) -> bool {
+        self.groups(shard).iter().any(|group| group.condition() == paxos::node::Condition::Disputed)
+    }
+
     pub(crate) fn leader(&self, shard: GroupId) -> Option<u64> {
         self.groups(shard).iter().find(|group| group.is_leader()).map(|group| group.node().0)
     }

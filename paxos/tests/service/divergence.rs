@@ -154,12 +154,11 @@ impl Shard<'_> {
         self.append(0).await;
     }
 
-    /// Nobody may serve in a dispute.
     pub(crate) async fn append(&self, bytes: usize) {
         let remote = self.cluster.remote(self.id).await;
-        let is_disputed =
-            || self.cluster.replicas(self.id).iter().any(|it| it.condition() == Condition::Disputed);
-        let is_over = async || (remote.clone().append(bytes).await.is_ok() || is_disputed()).then_some(());
+        let is_over = async || {
+            (remote.clone().append(bytes).await.is_ok() || self.cluster.is_disputed(self.id)).then_some(())
+        };
         eventually("a call succeeds", is_over).await;
     }
 

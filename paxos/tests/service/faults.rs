@@ -65,7 +65,10 @@ pub(crate) async fn faults(cluster: &Arc<Cluster>, shard: GroupId) {
         () = work => {}
         () = disturb => {}
     }
-    observers.see_a_call_of(&remote).await;
+    tokio::select! {
+        () = observers.see_a_call_of(&remote) => {}
+        () = eventually("a call succeeds", async || cluster.is_disputed(shard).then_some(())) => {}
+    }
 }
 
 async fn inject(cluster: &Cluster, shard: GroupId) {

@@ -87,7 +87,7 @@ impl Verdict {
             let advice = format!(
                 "see where with '{program} member diff', and choose a state with '{program} member adopt ID'"
             );
-            (Health::Down, format!("the replicas differ, and keep serving: {advice}"))
+            (Health::Down, format!("the replicas differ, and no majority confirms a state: {advice}"))
         });
         // Also if a majority agrees, which may be the one that runs a faulty release.
         let differing = first(AlarmKind::StateDiffers)
