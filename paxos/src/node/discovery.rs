@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use tokio::task::JoinSet;
 
 use super::environment::Environment;
-use crate::{support::unwind::lock, transport::Peer, types::NodeId};
+use crate::{host::Cause, support::unwind::lock, transport::Peer, types::NodeId};
 
 /// The timeout of one search.
 const SEARCH_WITHIN: Duration = Duration::from_secs(10);
@@ -38,8 +38,8 @@ where
     }
 }
 
-/// Searches with exponential backoff while no peer is reachable, or while a member no longer responds at its
-/// discovered address. Otherwise, checks every two election timeouts. Runs until aborted.
+/// Searches with exponential backoff while no peer is reachable, while a member no longer responds at its
+/// discovered address, or while a copy waits for one. Otherwise, checks every two election timeouts. Runs until aborted.
 pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Discovery>) {
     let node = environment.identity.node;
     let first = environment.config.replica.election_timeout * 2;
@@ -65,7 +65,10 @@ pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Dis
             pause = first;
             continue;
         }
-        if !needs_peers || (!reachable.is_empty() && missing.is_empty()) {
+        // A copy needs every voter, so no majority could record the new address of one that has moved too.
+        let needs_all = environment.routes.all().iter().any(|group| group.health.has(Cause::Copied))
+            && members.keys().any(|peer| *peer != node && !reachable.contains(peer));
+        if !needs_peers || (!reachable.is_empty() && missing.is_empty() && !needs_all) {
             pause = first;
             continue;
         }
