@@ -194,6 +194,8 @@ impl Imaged {
         cluster.kill(*restored);
         fs::remove_dir_all(cluster.data_dir(*restored)).expect("the data directory is removed");
         fs::rename(image, cluster.data_dir(*restored)).expect("the image is restored");
+        // The node would notice a file copy, but not an image of its disk.
+        fs::remove_file(cluster.data_dir(*restored).join("origin")).expect("a record of the files' origin");
     }
 }
 

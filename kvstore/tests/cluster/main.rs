@@ -18,6 +18,7 @@ mod failover;
 mod flipped_bits;
 mod identity;
 mod load;
+mod own_files;
 #[cfg(all(target_os = "linux", feature = "wal", feature = "fjall"))]
 mod point_in_time;
 #[cfg(feature = "wal")]

@@ -498,6 +498,34 @@ fn no_shard_is_raised_while_any_node_runs_an_older_release() {
 
 #[cfg(feature = "wal")]
 #[test]
+fn the_last_release_answers_a_copy_and_neither_an_upgrade_nor_a_rollback_looks_like_one() {
+    let Some(released) = released(LAST) else { return };
+    let current = Path::new(program());
+    let mut cluster = Mixed::start(&released, "wal");
+    let write = |cluster: &Mixed| cluster.ask::<()>(1, cmd("SET").arg("key").arg("value"));
+    cluster.stop(3);
+    for program in [current, &released, current] {
+        cluster.stop(1);
+        cluster.run(1, program, &[]);
+        write(&cluster);
+    }
+
+    cluster.stop(1);
+    crate::own_files::move_to_a_copy(&cluster.directory.path().join("node-1"));
+    cluster.run(1, current, &[]);
+    eventually("the earlier release shows the wait", || {
+        let output = Command::new(&released).args(["status", "--endpoints", &cluster.address(1, 1)]).output();
+        let text = String::from_utf8_lossy(&output.expect("status runs").stdout).into_owned();
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        if text.contains("until node 3 has answered") { Ok(()) } else { Err(text) }
+    });
+    cluster.run(3, &released, &[]);
+    cluster.all_are_ready();
+    write(&cluster);
+}
+
+#[cfg(feature = "wal")]
+#[test]
 fn the_status_of_either_release_understands_the_nodes_of_the_other() {
     let Some(released) = released(LAST) else { return };
     let programs = [released.as_path(), Path::new(program())];

@@ -195,7 +195,7 @@ async fn a_running_node_rewrites_the_files_that_it_can_and_reports_the_others() 
     wait(&|alarms| alarms.is_empty() && files.iter().all(|file| file.metadata().unwrap().len() > 0)).await;
 
     fs::remove_dir_all(directory.path().join("log/wal")).unwrap();
-    wait(&|alarms| alarms.contains("could not restart") && alarms.contains("log/wal/segment-")).await;
+    wait(&|alarms| alarms.contains("could not restart") && alarms.contains("log/wal has been deleted")).await;
     fs::remove_dir_all(directory.path().join("log")).unwrap();
     wait(&|alarms| alarms.contains("log has been deleted")).await;
 }

@@ -59,15 +59,18 @@ fn a_node_reports_a_deleted_state_file_and_keeps_its_log() {
         let file = format!("1/{file}");
         fs::rename(cluster.path(&file), cluster.path("kept")).unwrap();
         let status = || cluster.run(&cluster.remote("status")).1;
-        assert!(eventually("the state of group 1 is incomplete", status).contains("could not restart"));
+        // A database is the whole state, without which the node does not vote.
+        let is_whole = release == "sqlite";
+        let cause = if is_whole { "files lost" } else { "the state of group 1 is incomplete" };
+        assert!(eventually(cause, status).contains("could not restart"));
 
-        assert!(cluster.get(1, "/add/1").ends_with("} 200"));
+        assert_eq!(cluster.get(1, "/add/1").ends_with("} 200"), !is_whole);
         let (exit, output) = cluster.run(&cluster.remote("snapshot save"));
         assert_ne!(exit, 0, "{file}: {output}");
 
         cluster.kill(1);
         fs::rename(cluster.path("kept"), cluster.path(&file)).unwrap();
         cluster.start(1, "");
-        eventually("2 200", || cluster.get(1, "/"));
+        eventually(if is_whole { "1 200" } else { "2 200" }, || cluster.get(1, "/"));
     }
 }

@@ -27,6 +27,7 @@ mod manual;
 mod mistakes;
 mod operations;
 mod other_protocols;
+mod own_files;
 mod own_main;
 mod point_in_time;
 mod processes;

@@ -1,0 +1,61 @@
+//! A service whose nodes lose their files, or start on copies of them.
+
+use std::{fs, process::Command};
+
+use paxos_testkit::has_tool;
+
+use crate::processes::{Cluster, eventually};
+
+fn status(cluster: &Cluster, node: usize) -> String {
+    cluster.curl(&cluster.http(node), "/status", &[])
+}
+
+fn stock(cluster: &Cluster, node: usize, command: &str) -> String {
+    cluster.curl(&cluster.listen(node), "/stock", &["-H", "Content-Type: application/json", "-d", command])
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_database_that_is_deleted_on_all_nodes_stops_the_writes_and_is_rescued() {
+    if !has_tool("curl") {
+        return;
+    }
+    for entry in ["", "orders.db"] {
+        let mut cluster = Cluster::new("orders");
+        cluster.bootstrap("");
+        assert_eq!(stock(&cluster, 2, r#"{"Restock":["nails",9]}"#), "9 200");
+        for node in 1..=3 {
+            let path = cluster.path(&format!("{node}/{entry}"));
+            paxos_testkit::eventually("the deletion", || {
+                fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path))
+            });
+        }
+        (1..=3).for_each(|node| _ = eventually("files_lost", || status(&cluster, node)));
+        cluster.expect(&cluster.remote("backup save rescue.backup"), 0, "'files_lost'");
+        cluster.bootstrap("--restore rescue.backup");
+        assert_eq!(stock(&cluster, 1, r#"{"Order":["nails",1]}"#), "8 200");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_copied_witness_waits_for_the_other_voters_until_it_is_trusted() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::new("orders");
+    let members = cluster.members();
+    let witness = format!("{members} --witness");
+    (1..=2).for_each(|node| cluster.start(node, &members));
+    cluster.start(3, &witness);
+    eventually(" 200", || stock(&cluster, 1, r#"{"Restock":["nails",9]}"#));
+    (1..=3).for_each(|node| _ = eventually(" 200", || cluster.curl(&cluster.http(node), "/readyz", &[])));
+    (2..=3).for_each(|node| cluster.stop(node));
+    let [directory, original] = ["3", "original"].map(|name| cluster.path(name));
+    fs::rename(&directory, &original).unwrap();
+    assert!(Command::new("cp").arg("-pR").args([original, directory]).status().unwrap().success());
+    cluster.start(3, &witness);
+    eventually("until node 2 has answered", || status(&cluster, 3));
+    cluster.expect("member trust --data-dir 3", 0, "now votes");
+    eventually(" 200", || stock(&cluster, 1, r#"{"Restock":["nails",1]}"#));
+}
