@@ -38,12 +38,16 @@ use crate::{
 /// Writes can be acknowledged for this long after a loss.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const RENEWAL_INTERVAL: Duration = Duration::from_mins(1);
+/// A restore removes a database, syncs, and only then renames the new one. The log has every write meanwhile.
+const MAX_REPLACEMENT: Duration = Duration::from_secs(2);
 
 /// A file or directory that must stay at its path.
 struct Needed {
     path: PathBuf,
     /// The device and the inode. `None` for a file that its user may replace.
     place: Option<(u64, u64)>,
+    /// Since when such a file has been missing.
+    gone_since: Mutex<Option<Instant>>,
     /// An open directory keeps its inode number, and no new one can get it. A file is kept open by its user: closing a
     /// second descriptor would release SQLite's locks.
     _open: Option<File>,
@@ -52,7 +56,17 @@ struct Needed {
 impl Needed {
     fn new(path: PathBuf) -> io::Result<Self> {
         let open = path.is_dir().then(|| File::open(&path).ok()).flatten();
-        Ok(Self { place: Some(place(&directory::check_file(&path, 0)?)), path, _open: open })
+        let place = Some(place(&directory::check_file(&path, 0)?));
+        Ok(Self { place, gone_since: Mutex::default(), path, _open: open })
+    }
+
+    /// Blocks.
+    fn presence(&self, now: Instant) -> Presence {
+        let found = self.path.metadata().map(|found| place(&found)).map_err(|error| error.kind());
+        let presence = Presence::of(self.place, found);
+        let mut since = lock(&self.gone_since);
+        *since = (presence == Presence::Gone && self.place.is_none()).then(|| since.unwrap_or(now));
+        if since.is_some_and(|since| now < since + MAX_REPLACEMENT) { Presence::Present } else { presence }
     }
 
     /// A restore replaces the file of a database.
@@ -168,8 +182,7 @@ impl Files {
         let needed = lock(&self.needed).clone();
         let mut is_certain = true;
         let displaced = needed.iter().find_map(|needed| {
-            let found = needed.path.metadata().map(|found| place(&found)).map_err(|error| error.kind());
-            let what = match Presence::of(needed.place, found) {
+            let what = match needed.presence(Instant::now()) {
                 Presence::Present => return None,
                 Presence::Gone => "deleted, moved or unmounted",
                 Presence::Replaced => "replaced or unmounted",
@@ -316,6 +329,22 @@ mod tests {
         ] {
             assert_eq!(Presence::of(Some((1, 2)), found), expected, "{found:?}");
         }
+    }
+
+    #[test]
+    fn a_database_that_is_being_replaced_is_not_lost() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("state.db");
+        fs::write(&path, "old").unwrap();
+        let needed = Needed::of_state(path.clone()).unwrap();
+        let start = Instant::now();
+        let after = |replacements| needed.presence(start + MAX_REPLACEMENT * replacements);
+        fs::remove_file(&path).unwrap();
+        assert_eq!(after(0), Presence::Present);
+        fs::write(&path, "new").unwrap();
+        assert_eq!(after(1), Presence::Present);
+        fs::remove_file(&path).unwrap();
+        assert_eq!([after(2), after(3)], [Presence::Present, Presence::Gone]);
     }
 
     #[test]

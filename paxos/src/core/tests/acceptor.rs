@@ -4,7 +4,7 @@ use alloc::vec;
 
 use super::subject::{HIGHER, LEASE, LOWER, OWN, Subject, accept, replacement, voters};
 use crate::{
-    core::{Input, LogHash, Message, Output, Token},
+    core::{Input, LogHash, Message, Output, Token, catch_up::Restraint},
     types::{Ballot, Entry, NodeId, Slot, StorageId, Time},
 };
 
@@ -73,7 +73,7 @@ fn a_membership_from_another_bootstrap_does_not_bar_a_voter() {
 fn a_withheld_state_counts_as_missing_unless_it_is_vouched_for() {
     for is_vouched_for in [false, true] {
         let mut node = Subject::new();
-        node.replica.base.catch_up.is_withheld = true;
+        node.replica.base.catch_up.restraint = Restraint::Withheld;
         node.replica.base.catch_up.is_vouched_for = is_vouched_for;
         node.hear(2, heartbeat(HIGHER, 0));
         let Some(Message::HeartbeatReply { pulse, .. }) = node.sent("heartbeat_reply") else {
@@ -87,7 +87,7 @@ fn a_withheld_state_counts_as_missing_unless_it_is_vouched_for() {
 fn a_withheld_state_does_not_hide_a_diverged_log() {
     let mut node = Subject::new();
     node.hear(2, accept(1, Entry::NOOP, 1));
-    node.replica.base.catch_up.is_withheld = true;
+    node.replica.base.catch_up.restraint = Restraint::Withheld;
     let own = node.replica.base.applying.history.latest();
     node.replica.base.answer_heartbeat(HIGHER, 1, LEASE, LogHash { hash: !own.hash, ..own });
     node.step(Input::Tick);

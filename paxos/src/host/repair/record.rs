@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{state::Record, trust::Trust};
+use super::trust::Trust;
 use crate::{
     host::{
         audit::Depth,
@@ -181,6 +181,15 @@ impl Saved {
         }
         Some(saved)
     }
+}
+
+/// The progress of saving the [`Saved`] state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Record {
+    NoStore,
+    Pending,
+    Durable,
+    Failed,
 }
 
 pub(crate) struct RepairRecord {

@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     case::{Case, MAX_TIMEOUT, Phase, TIMEOUT},
-    record::{Aside, Finding, Ground, Replaced, Saved},
+    record::{Aside, Finding, Ground, Record, Replaced, Saved},
     trust::{Evidence, Trust},
 };
 use crate::{
@@ -72,15 +72,6 @@ pub(super) enum Machine {
     /// A run has hit damage.
     Broken,
     Restoring,
-}
-
-/// The progress of saving the [`Saved`] state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Record {
-    NoStore,
-    Pending,
-    Durable,
-    Failed,
 }
 
 #[derive(Clone, Debug)]

@@ -3,8 +3,8 @@
 use std::{format, string::String, time::Duration, vec, vec::Vec};
 
 use super::{
-    record::{Aside, Saved},
-    state::{CopyFailure, Event, Facts, Machine, Record, State},
+    record::{Aside, Record, Saved},
+    state::{CopyFailure, Event, Facts, Machine, State},
     trust::{Evidence, Trust},
 };
 use crate::{

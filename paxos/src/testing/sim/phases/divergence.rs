@@ -11,6 +11,7 @@ use crate::{
     testing::sim::{
         cluster::Instance,
         coverage::MachineEvent,
+        faults::MS,
         oracle::{Check, ensure},
         simulation::Simulation,
     },
@@ -24,6 +25,10 @@ pub(super) fn diverge(sim: &mut Simulation<'_>) -> Check {
     if cluster.world.workload.machine().freeze_digest().is_none() {
         return Ok(());
     }
+    // Only replicas that have agreed since their last restart are proof against the victim.
+    cluster.notify(victim, group, Event::CompareDigests);
+    sim.run_for(3000 * MS)?;
+    let cluster = &mut sim.cluster;
     let id = cluster.nodes[victim].id();
     let defects = cluster.nodes[victim].hardware.defects[group].clone();
     cluster.world.trace(|| format!("-- the state of n{id}{} diverges", cluster.world.tag(group)));
