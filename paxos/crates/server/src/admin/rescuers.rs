@@ -31,7 +31,6 @@ pub fn rescuers<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::report::Report;
 
     #[test]
     fn the_most_recent_state_that_is_not_known_to_be_wrong_is_rescued_first() {
@@ -42,10 +41,15 @@ mod tests {
             ("ahead", Condition::FilesLost, 8),
         ];
         let reports = nodes.map(|(name, condition, applied)| {
-            let groups = vec![GroupReport { group: 1, applied, ..GroupReport::default() }];
-            let mut full = FullReport::of(Report { groups, ..Report::default() });
-            full.conditions.insert("1".into(), serde_json::json!(condition));
-            (name.to_owned(), full)
+            let full = serde_json::json!({
+                "node_id": 1, "cluster_id": "c", "version": "", "storage": "wal", "uptime_seconds": 1,
+                "ready": false, "alarms": [], "conditions": {"1": condition}, "groups": [{
+                    "group": 1, "is_leader": false, "leader": null, "ballot": {"round": 1, "node": 1},
+                    "in_sync": false, "chosen": 9, "applied": applied, "first_slot": 1, "last_slot": 9,
+                    "digest": null, "membership_version": 1, "members": [],
+                }],
+            });
+            (name.to_owned(), FullReport::deserialize(full).unwrap())
         });
         let order = |group| rescuers(reports.iter().map(|(name, full)| (name, full)), group);
         assert_eq!(order(None), ["ahead", "behind", "withheld"]);
