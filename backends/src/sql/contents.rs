@@ -1,6 +1,10 @@
 //! Lists the rows as text, to show where replicas differ.
 
-use std::{fmt::Write as _, io, sync::atomic::AtomicBool};
+use std::{
+    fmt::Write as _,
+    io,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use paxos::{
     MachineError,
@@ -10,7 +14,7 @@ use sqlx::SqliteConnection;
 
 use super::{
     digest::{self, Value},
-    readers::View,
+    readers::{Readers, View},
     rows::sources,
 };
 
@@ -18,7 +22,16 @@ use super::{
 const SHOWN_BYTES: usize = 48;
 
 /// A view that could not be opened fails the comparison, instead of passing for an empty database.
-pub(super) struct Rows(pub(super) sqlx::Result<View>);
+pub(super) struct Rows {
+    view: sqlx::Result<View>,
+    readers: Arc<Readers>,
+}
+
+impl Rows {
+    pub(super) fn of(readers: &Arc<Readers>) -> Self {
+        Self { view: readers.view(), readers: Arc::clone(readers) }
+    }
+}
 
 impl Contents for Rows {
     fn list(self: Box<Self>, visit: &mut Visit<'_>) -> Result<(), MachineError> {
@@ -36,8 +49,9 @@ impl Contents for Rows {
             }
             Ok(())
         };
-        self.0
+        self.view
             .and_then(|view| view.scan(&AtomicBool::new(false), scan))
+            .inspect_err(|error| self.readers.note_damage(error))
             .map_err(|error| MachineError(error.to_string()))
     }
 }

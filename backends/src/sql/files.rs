@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File, TryLockError},
+    hash::{BuildHasher as _, RandomState},
     io,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
@@ -72,11 +73,17 @@ pub(super) fn pending_pages(database: &Path) -> PathBuf {
     with_suffix(database, "-tmp").join("pending")
 }
 
-/// An unused name in the directory that [`lock`] clears.
+/// An unused name in the directory that [`lock`] clears, or in the system's if the database's directory is lost. That one
+/// must stay free for its return.
 pub(super) fn temporary_path(database: &Path) -> io::Result<PathBuf> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let directory = with_suffix(database, "-tmp");
     if !directory.is_dir() {
+        if !parent(database).is_dir() {
+            return Ok(
+                std::env::temp_dir().join(format!("paxos-{:016x}", RandomState::new().hash_one(database)))
+            );
+        }
         directory::create(&directory)?;
     }
     Ok(directory.join(COUNT.fetch_add(1, Ordering::Relaxed).to_string()))

@@ -398,7 +398,7 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
     }
 
     fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
-        Some(Box::new(Rows(self.readers.view())))
+        Some(Box::new(Rows::of(&self.readers)))
     }
 
     fn interpreter(&self) -> Option<Interpreter> {

@@ -82,9 +82,9 @@ pub(crate) async fn save_directories<W: Write>(
     let writing = failed("writing the backup");
     let first = state_of(0, chosen.next().unwrap_or_default()).await?;
     let mut file = begin(to(&header), &header, &first).map_err(writing)?;
-    write_state(&mut file, first).map_err(writing)?;
+    write_state(&mut file, first, |_| Ok(())).map_err(writing)?;
     for (group, source) in (1..).zip(chosen) {
-        write_state(&mut file, state_of(group, source).await?).map_err(writing)?;
+        write_state(&mut file, state_of(group, source).await?, |_| Ok(())).map_err(writing)?;
     }
     file.end().map_err(writing)?;
     Ok(header)

@@ -88,11 +88,12 @@ fn through_backup(
 ) -> anyhow::Result<Vec<Store>> {
     let mut header = Header::default();
     describe(&mut header, &groups);
+    let verifiers = vec![|_: &kvstore_engine::Record| Ok(()); groups.len()];
     let (from, to) = io::pipe()?;
     let from = startup.track("copying the keys to the new groups", header.bytes(), from);
     thread::scope(|scope| {
-        let writer =
-            thread::Builder::new().spawn_scoped(scope, || write(BufWriter::new(to), &header, groups))?;
+        let writer = thread::Builder::new()
+            .spawn_scoped(scope, || write(BufWriter::new(to), &header, groups, verifiers))?;
         let read = Reader::open(BufReader::new(from))
             .map(|backup| read_states_through(cache, backup, shards, selection));
         match writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {

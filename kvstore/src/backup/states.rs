@@ -237,11 +237,16 @@ pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
     header.users = groups.first().map(|(_, first)| first.users().to_map()).unwrap_or_default();
 }
 
-/// Writes a complete backup of `groups`, in order.
-pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>) -> io::Result<()> {
+/// Writes a complete backup of `groups`, in order. Each has one of the `verifiers`, which checks its values.
+pub(crate) fn write(
+    to: impl Write,
+    header: &Header,
+    groups: Vec<(Slot, Store)>,
+    verifiers: Vec<impl Fn(&kvstore_engine::Record) -> io::Result<()>>,
+) -> io::Result<()> {
     let mut file = begin(to, header, groups.first().map_or(&Store::default(), |(_, first)| first))?;
-    for (_, state) in groups {
-        write_state(&mut file, state)?;
+    for ((_, state), verify) in groups.into_iter().zip(verifiers) {
+        write_state(&mut file, state, verify)?;
     }
     file.end()
 }
@@ -255,11 +260,16 @@ pub(super) fn begin<W: Write>(to: W, header: &Header, first: &Store) -> io::Resu
     Ok(file)
 }
 
-pub(super) fn write_state(file: &mut Writer<impl Write>, state: Store) -> io::Result<()> {
+pub(super) fn write_state(
+    file: &mut Writer<impl Write>,
+    state: Store,
+    verify: impl Fn(&kvstore_engine::Record) -> io::Result<()>,
+) -> io::Result<()> {
     let mut commands = BytesMut::new();
     // A restored cluster starts at the date, which takes a step that is pending here.
     let postponement = state.postponement();
     state.try_drain_records(|database, stored| {
+        verify(stored)?;
         let later = postponement(stored);
         let record = Record {
             kind: stored.kind(),

@@ -59,12 +59,15 @@ impl Backups {
     ) -> Result<(Header, BackupStream), BackupError> {
         let permit = Arc::clone(&self.0).try_acquire_owned().map_err(|_| BackupError::Busy)?;
         let mut groups = Vec::with_capacity(replicas.len());
+        let mut verifiers = Vec::with_capacity(replicas.len());
         for replica in replicas {
             let caveat = rescue_caveat(replica.group()).filter(|_| may_rescue);
             let read = if caveat.is_some() { LOCAL } else { Read::Linearizable };
             header.caveats.extend(caveat);
-            let state = replica.inspect(read, |machine| (machine.applied(), machine.store().clone()));
-            groups.push(state.await?);
+            let look = replica.inspect(read, |it| (it.applied(), it.store().clone(), it.verifier()));
+            let (slot, state, verifier) = look.await?;
+            groups.push((slot, state));
+            verifiers.push(verifier);
         }
         let indexes: Vec<_> = replicas.iter().map(|replica| replica.index as u32).collect();
         let (chunks, stream) = mpsc::channel(BUFFERED_CHUNKS);
@@ -75,7 +78,7 @@ impl Backups {
             header.groups.iter_mut().zip(indexes).for_each(|(header, group)| header.group = group);
             let _ = described.send(header.clone());
             let mut writer = ChunkWriter::new(chunks);
-            if let Err(error) = backup::write(&mut writer, &header, groups) {
+            if let Err(error) = backup::write(&mut writer, &header, groups, verifiers) {
                 // The usual cause is that the client has gone, in which case this send fails too.
                 let _ = writer.chunks.blocking_send(Err(error));
             }

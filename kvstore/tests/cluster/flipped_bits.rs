@@ -116,6 +116,18 @@ fn a_damaged_value_that_is_modified_is_repaired() {
 }
 
 #[test]
+fn a_backup_fails_on_a_damaged_value_and_the_node_is_repaired() {
+    let cluster = Cluster::start(3, &[]);
+    store(&cluster, &VALUES[..1]);
+    flip(&cluster, 3);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup");
+    let (is_saved, report) = command(&cluster, 3, &["backup", "save", file.to_str().unwrap()]);
+    assert!(!is_saved && !file.exists(), "{report}");
+    wait_until_it_reads(&cluster, 3, RIGHT);
+}
+
+#[test]
 fn the_only_node_saves_no_damaged_value_and_a_restart_repairs_it() {
     for flags in [&[][..], &["--value-cache", "16mb"]] {
         let mut cluster = Cluster::start(1, &[&["--snapshot-tail", "0"], flags].concat());

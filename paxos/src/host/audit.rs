@@ -30,6 +30,7 @@ use super::{
     condition::Condition,
     context::Context,
     digest::{Computed, Frozen},
+    health::Cause,
     io::{Io, Notice},
     job::{Done, Job, JobKind},
     steps::Step,
@@ -400,7 +401,8 @@ impl Audit {
             }
             _ if is_withheld => {}
             Ok(Some((report, digests))) => {
-                let report = self.rounds.history.sign(round, report);
+                let report =
+                    self.rounds.history.sign(round, report).outvoted_if(cx.group.health.has(Cause::Withheld));
                 cx.group.metrics.digests.increment();
                 self.own = Some(digests);
                 self.wake_at = digests.epoch.map(|_| cx.now.plus(HEALTH_INTERVAL));
@@ -448,6 +450,7 @@ impl Audit {
         };
         let Verdict { comparison, vote, difference, best_match, has_same_release, do_releases_differ } =
             self.rounds.evaluate(cx.now, (round, coverage), members, |peer| cx.replica.is_up(peer))?;
+        self.silent_at = self.silent_at.filter(|_| difference.is_none());
         let is_newest = self.compared <= round.slot;
         if is_newest {
             self.compared = round.slot;

@@ -368,6 +368,7 @@ impl Repair {
             now: cx.now,
             other_voters: (membership.version > 0)
                 .then(|| other_voters(membership, cx.group.identity.node).collect()),
+            is_voter: membership.may_vote(cx.group.identity.node, cx.group.identity.storage),
             leads: cx.group.leads(),
             has_left: cx.group.has_left(),
             has_snapshots: cx.group.settings.replica.snapshots,

@@ -79,6 +79,9 @@ pub(crate) struct Basis {
     pub(crate) has_agreed: bool,
     /// The sender's process has applied the whole log.
     pub(crate) is_from_start: bool,
+    /// The sender serves again only if a majority confirms its state, or no other voter has one that serves.
+    #[serde(default)]
+    pub(crate) is_outvoted: bool,
 }
 
 /// A digest that only replicas of the same release can compare.
@@ -91,8 +94,17 @@ pub(crate) struct Strict {
 impl Report {
     /// Releases up to 0.2.5 give up their state for any majority of stable digests, so they must not see that this one is.
     pub(crate) const fn with_basis(self, has_agreed: bool, is_from_start: bool) -> Self {
-        let basis = Some(Basis { is_stable: self.is_stable(), has_agreed, is_from_start });
+        let basis =
+            Some(Basis { is_stable: self.is_stable(), has_agreed, is_from_start, is_outvoted: false });
         Self { is_stable: false, basis, ..self }
+    }
+
+    pub(crate) fn outvoted_if(self, is_outvoted: bool) -> Self {
+        Self { basis: self.basis.map(|basis| Basis { is_outvoted, ..basis }), ..self }
+    }
+
+    pub(crate) fn is_outvoted(&self) -> bool {
+        self.basis.is_some_and(|basis| basis.is_outvoted)
     }
 
     /// Whether every release computes this digest for the same state.

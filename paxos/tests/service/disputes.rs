@@ -1,6 +1,6 @@
 //! The episodes in which the evidence does not show which state is right. `right_state` checks that it survives them.
 
-use paxos::{NodeId, alarm::AlarmKind};
+use paxos::{Group, NodeId, alarm::AlarmKind};
 use tokio::time::sleep;
 
 use crate::{
@@ -55,7 +55,10 @@ impl Shard<'_> {
         let choose = async || {
             let groups = self.cluster.replicas(self.id);
             let voters: Vec<_> = groups.first()?.membership().borrow().voters().collect();
-            let candidates = groups.iter().filter(|group| voters.contains(&group.node()));
+            // The comparison omits a replica that waits for a snapshot.
+            let applied = |group: &Group| group.metrics().applied_index.get();
+            let newest = groups.iter().map(applied).max()?;
+            let candidates = groups.iter().filter(|it| voters.contains(&it.node()) && applied(it) == newest);
             let donor = candidates.max_by_key(|group| self.right.is_at(group.node().0))?;
             donor.keep_state().await.ok()?;
             let found = donor.differences().await.ok().filter(|found| found.missing.is_empty())?;

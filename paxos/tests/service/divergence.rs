@@ -66,9 +66,7 @@ impl Divergence {
             () = shard.right.watch() => {}
             () = Box::pin(self.inflict(&shard)) => {}
         }
-        for group in cluster.shards.iter().flat_map(|shard| cluster.replicas(*shard)) {
-            let _ = group.dismiss_replaced_state().await;
-        }
+        dismiss_reports(cluster).await;
         restart_with_one_release(cluster).await;
     }
 
@@ -114,6 +112,13 @@ pub(crate) fn check_no_false_alarm(cluster: &Cluster) {
             (0, None, None),
             "{group:?}"
         );
+    }
+}
+
+/// A replica that has been moved away is kept until then.
+async fn dismiss_reports(cluster: &Cluster) {
+    for group in cluster.shards.iter().flat_map(|shard| cluster.replicas(*shard)) {
+        let _ = group.dismiss_replaced_state().await;
     }
 }
 
@@ -323,6 +328,7 @@ impl Shard<'_> {
             self.upgrade(&[node], version).await;
             faults(self.cluster, self.id).await;
         }
+        dismiss_reports(self.cluster).await;
         restart_with_one_release(self.cluster).await;
     }
 

@@ -11,7 +11,7 @@ use paxos::{
     ReadError, Slot,
     alarm::AlarmKind,
     core::Standing,
-    node::{GroupStatus, PoisonState, Read},
+    node::{Condition, GroupStatus, Read},
 };
 
 use super::users::{Snapshot, Users};
@@ -110,8 +110,7 @@ impl Auth {
         // After a start the local replica may be outdated or empty, so the first read is linearizable.
         let known = self.users.are_known().then(|| self.users.revision());
         let read = match known {
-            // A replica that is paused before a poison command gets no further until an operator can log in.
-            None if self.is_paused() => LOCAL,
+            None if self.awaits_operator().await => LOCAL,
             None => Read::Linearizable,
             Some(_) => read,
         };
@@ -137,9 +136,17 @@ impl Auth {
         true
     }
 
-    fn is_paused(&self) -> bool {
-        let poison = self.cluster.replicas.first().and_then(Replica::poison);
-        poison.is_some_and(|poison| poison.state == PoisonState::Paused)
+    /// Whether the first group's replica may refuse reads until an operator can log in, and has applied all that it can.
+    async fn awaits_operator(&self) -> bool {
+        let Some(first) = self.cluster.replicas.first() else { return false };
+        match first.group().condition() {
+            Condition::Paused => true,
+            condition if condition.allows_rescue() => {
+                let status = first.status().await;
+                status.applied >= status.replica.chosen && status.applied > Slot::ZERO
+            }
+            _ => false,
+        }
     }
 
     /// `None` if the users are at revision `known`.

@@ -346,7 +346,7 @@ impl Rounds {
         if is_agreement {
             self.history.note_agreement(round.is_full());
         }
-        if has_diverged && !is_confirmed && !matches!(vote, Vote::Pending(_)) {
+        if has_diverged && matches!(vote, Vote::Disputed | Vote::Outvoted(_) | Vote::Refuted(_)) {
             self.disputed = Some(round.is_full());
         } else if self.differing.is_empty()
             || (is_confirmed && (round.is_full() || self.disputed == Some(false)))

@@ -123,8 +123,9 @@ impl Tally<'_> {
         self.voters().filter(|voter| voter.node != self.node).filter_map(|voter| self.report_of(voter))
     }
 
+    /// An outvoted state answers no clients, so it stops no other one while a voter of the majority is down.
     fn rivals(&self) -> impl Iterator<Item = &Report> {
-        self.peers().filter(|report| Relation::of(self.own, report).is_difference())
+        self.peers().filter(|report| Relation::of(self.own, report).is_difference() && !report.is_outvoted())
     }
 
     /// How well `report` agrees with this state. Another release may be equal to a rival too, and then decides nothing.
@@ -200,8 +201,8 @@ mod tests {
 
     /// Parses reports such as `a1 b1+ b2^`, for nodes 1, 2 and so on: the state, the release, and `+` after an
     /// agreement, `^` from the start, `?` from release 0.2.5, `!` with a digest that is not stable, `~` with another
-    /// strict digest, or `x` from a disk that is not admitted. `-` is a silent voter, `.` one that is down, and `w` a
-    /// witness. A node after `|` is a learner.
+    /// strict digest, `o` if it was outvoted, or `x` from a disk that is not admitted. `-` is a silent voter, `.` one that
+    /// is down, and `w` a witness. A node after `|` is a learner.
     fn with_tally<T>(own: u64, nodes: &str, look: impl Fn(Tally<'_>) -> T) -> T {
         let parse = |text: &str| {
             let [state, release, ..] = *text.as_bytes() else { return None };
@@ -210,7 +211,8 @@ mod tests {
                 Some(Strict { release: release.into(), digest: 2 * digest + u64::from(text.contains('~')) });
             let is_stable = !text.contains('!');
             let plain = Report { digest, is_stable, cost: Duration::ZERO, strict, basis: None, rows: None };
-            let signed = plain.with_basis(text.contains('+'), text.contains('^'));
+            let signed =
+                plain.with_basis(text.contains('+'), text.contains('^')).outvoted_if(text.contains('o'));
             Some((
                 StorageId(1 + u64::from(text.contains('x'))),
                 if text.contains('?') { plain } else { signed },
@@ -263,6 +265,9 @@ mod tests {
             ("a1+ b1+ c1+", "Disputed", "no majority"),
             ("a1+ b1+ w", "Disputed", "two replicas and a witness"),
             ("a1+ b1+ .", "Disputed", "the third voter is down"),
+            ("a1+ b1+o .", "Open", "it went down after node 2 was outvoted"),
+            ("a1+o b1+ .", "Disputed", "the same for the outvoted node"),
+            ("a1+ b1+o b1", "Outvoted", "an outvoted state has gained a majority"),
             ("a1+ b1+ -", "Pending", "the third voter has yet to report"),
             ("a1+ b1+ c1+ | b1+", "Disputed", "a learner decides nothing"),
             ("a1+ . . | b1+", "Open", "a learner stops no voter"),

@@ -30,6 +30,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REPAIRS: usize = 3;
 const PERIOD: Duration = Duration::from_hours(1);
 const BEHIND: &str = "it fell behind the log while it was disputed";
+const REPLAYED: &str = "its replay of the log has not reproduced the state of the voters";
 
 #[derive(Clone, Debug)]
 pub(super) struct State {
@@ -51,6 +52,7 @@ pub(super) struct Facts {
     pub(super) now: Time,
     /// Those that have data. `None` until the replica knows its group's members.
     pub(super) other_voters: Option<Vec<NodeId>>,
+    pub(super) is_voter: bool,
     pub(super) leads: bool,
     pub(super) has_left: bool,
     pub(super) has_snapshots: bool,
@@ -178,6 +180,17 @@ impl State {
     }
 
     fn on_round(&mut self, ruling: Ruling, facts: &Facts) -> Vec<Effect> {
+        // Clients have never seen this state, and it has no vote, so it only holds up the rebuild.
+        if self.trust == Trust::Unconfirmed
+            && !facts.is_voter
+            && self.last.is_none()
+            && facts.has_snapshots
+            && !ruling.declines_repair
+            && matches!(ruling.vote, Vote::Disputed | Vote::Outvoted(_) | Vote::Refuted(_))
+        {
+            self.condemn(REPLAYED.into(), vec![], Ground::Defect, facts);
+            return vec![];
+        }
         self.note(&Evidence::Round(ruling.clone()), facts);
         let (Trust::Outvoted { why, .. }, Vote::Refuted(donors)) = (&self.trust, ruling.vote) else {
             return vec![];

@@ -85,7 +85,7 @@ fn a_state_serves_until_a_difference_is_known_and_again_once_it_is_confirmed_or_
         ("outvoted", "Withheld"),
         ("outvoted pending", "Withheld"),
         ("outvoted requested", "Withheld"),
-        ("outvoted tie", "Disputed"),
+        ("outvoted tie", "Withheld"),
         ("outvoted last-copy", "Disputed"),
         ("outvoted majority", "Serving"),
         ("outvoted kept", "Disputed"),
@@ -100,8 +100,8 @@ fn a_state_serves_until_a_difference_is_known_and_again_once_it_is_confirmed_or_
         ("replay majority", "Serving"),
         ("replay no-reports", "Serving"),
         ("replay caught-up", "Serving"),
-        ("replay pending", "Disputed"),
-        ("replay pending majority-of-digests", "Disputed"),
+        ("replay pending", "Unconfirmed"),
+        ("replay tie majority-of-digests", "Disputed"),
         ("checksums-lost", "Unverified"),
         ("checksums-lost majority-of-digests no-reports last-copy silence silence", "Unverified"),
         ("checksums-lost one-peer", "Serving"),
@@ -126,6 +126,7 @@ fn run(script: &str) -> String {
     let mut facts = Facts {
         now: at(0),
         other_voters: Some(vec![NodeId(2), NodeId(3)]),
+        is_voter: true,
         leads: false,
         has_left: false,
         has_snapshots: true,
@@ -178,6 +179,7 @@ fn run(script: &str) -> String {
 fn change(facts: &mut Facts, name: &str) {
     match name {
         "leads" => facts.leads = true,
+        "new" => facts.is_voter = false,
         "alone" => facts.other_voters = Some(vec![]),
         "no-snapshots" => facts.has_snapshots = false,
         "busy" => facts.machine = Machine::Busy,
@@ -226,6 +228,10 @@ fn a_state_is_replaced_only_with_proof_or_on_request_and_after_it_has_been_set_a
         (":broken damaged 0", "Withheld Fetch"),
         ("tie :broken damaged 0 restored", "Unconfirmed Fetch Repaired reported"),
         ("damaged keep", "Withheld"),
+        // A rebuild.
+        (":new replay outvoted 0 copied 0 restored", "Serving SetAside Fetch Repaired"),
+        (":new replay tie 0 copied 0 2-ill 3-ill 1 tie", "Disputed SetAside Fetch"),
+        ("replay outvoted 0", "Withheld"),
         // Operators.
         ("tie adopt 0 copied 0 restored", "Unconfirmed SetAside Fetch Repaired"),
         ("adopt 0 copied 0 10", "Serving SetAside Fetch"),

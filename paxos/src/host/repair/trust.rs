@@ -113,9 +113,9 @@ impl Trust {
             Self::Outvoted { needs, why }
         };
         match (self, &ruling.vote) {
-            (this, Vote::Open | Vote::Confirmed(_)) | (this @ Self::Outvoted { .. }, Vote::Pending(_)) => {
-                this
-            }
+            (this, Vote::Open | Vote::Confirmed(_))
+            | (this @ Self::Outvoted { .. }, Vote::Pending(_) | Vote::Disputed)
+            | (this @ Self::Unconfirmed, Vote::Pending(_)) => this,
             (Self::Chosen { is_outvoted, .. }, Vote::Pending(_)) => Self::Chosen { needs, is_outvoted },
             (Self::Chosen { .. }, vote) => Self::Chosen { needs, is_outvoted: *vote != Vote::Disputed },
             _ if ruling.declines_repair => Self::Challenged { needs, until: None },

@@ -152,6 +152,16 @@ impl Machine {
         ScrubStep::new(&self.store, from, self.damage.clone())
     }
 
+    /// A function that fails for a value of this machine's [`store`](Self::store) that no longer matches its digest, and
+    /// reports that like a [scrub](Self::scrub).
+    pub fn verifier(&self) -> impl Fn(&crate::Record) -> io::Result<()> + Send + use<> {
+        let damage = self.damage.clone();
+        move |record| {
+            let reading = record.read_parts(|_| io::Result::Ok(()))?;
+            if reading.is_intact { Ok(()) } else { Err(damage.report_record(record)) }
+        }
+    }
+
     /// The replicated data.
     pub const fn store(&self) -> &Store {
         &self.store

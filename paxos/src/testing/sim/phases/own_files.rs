@@ -6,7 +6,7 @@
 
 use std::{format, vec::Vec};
 
-use super::restored_image::{GROUP, is_quorum, meet, votes, write};
+use super::restored_image::{GROUP, is_quorum, votes, write};
 use crate::{
     host::Event,
     testing::sim::{
@@ -79,7 +79,7 @@ fn move_to_copies(sim: &mut Simulation<'_>, members: &[usize], victims: &[usize]
         };
         let before = promises(&sim.cluster);
         for _ in 0..2 {
-            meet(sim, &present)?;
+            start(sim, &present)?;
             let waits = copies.iter().all(|node| sim.cluster.nodes[*node].hardware.is_copy[GROUP]);
             ensure!(
                 waits && promises(&sim.cluster) == before,
@@ -92,18 +92,23 @@ fn move_to_copies(sim: &mut Simulation<'_>, members: &[usize], victims: &[usize]
         if let Some(node) =
             server_among(&sim.cluster, &present).filter(|_| sim.cluster.world.random.chance(500))
         {
-            meet(sim, &present)?;
+            start(sim, &present)?;
             copies.iter().for_each(|node| sim.cluster.notify(*node, GROUP, Event::TrustCopy));
             write(sim, node)?;
         }
     }
-    meet(sim, members)?;
+    start(sim, members)?;
     victims.iter().try_for_each(|node| write(sim, *node))?;
 
     sim.cluster.world.trace(|| format!("-- all nodes but n{} reboot", absent + 1));
     members.iter().try_for_each(|node| sim.cluster.crash(*node))?;
-    meet(sim, &present)?;
+    start(sim, &present)?;
     server_among(&sim.cluster, &present).map_or(Ok(()), |node| write(sim, node))
+}
+
+fn start(sim: &mut Simulation<'_>, nodes: &[usize]) -> Check {
+    nodes.iter().try_for_each(|node| sim.cluster.start(*node))?;
+    sim.run_for_elections(6)
 }
 
 /// A voter with data, if these nodes form a quorum.

@@ -166,7 +166,7 @@ fn leave_while_a_quorum_remains(
 }
 
 /// Lets exactly these nodes run and reach each other for a while.
-pub(super) fn meet(sim: &mut Simulation<'_>, nodes: &[usize]) -> Check {
+fn meet(sim: &mut Simulation<'_>, nodes: &[usize]) -> Check {
     let cluster = &mut sim.cluster;
     cluster.network.heal_all();
     for node in 0..cluster.nodes.len() {
