@@ -71,6 +71,8 @@ pub(super) struct Audit {
     unsent: VecDeque<(Round, Report)>,
     /// While a comparison is awaited, when [`Finding::NoPeerReports`] is due.
     silent_at: Option<Time>,
+    /// At the start. Otherwise, a membership without this disk is only one that the replica applies again.
+    had_no_log: bool,
 }
 
 /// What [`repair`](super::repair) must know.
@@ -119,7 +121,7 @@ impl Match {
 
 impl Audit {
     /// `is_empty` says whether the machine has applied nothing.
-    pub(super) const fn new(own: NodeId, is_empty: bool, now: Time) -> Self {
+    pub(super) const fn new(own: NodeId, is_empty: bool, had_no_log: bool, now: Time) -> Self {
         Self {
             rounds: Rounds::new(own, History::new(is_empty), now),
             computation: None,
@@ -129,6 +131,7 @@ impl Audit {
             wake_at: None,
             unsent: VecDeque::new(),
             silent_at: None,
+            had_no_log,
         }
     }
 
@@ -140,7 +143,10 @@ impl Audit {
         let Identity { node, storage, .. } = cx.group.identity;
         let is_new_disk =
             cx.group.membership.member(node).is_none_or(|own| own.storage.is_some_and(|it| it != storage));
-        let is_replay = is_new_disk && self.rounds.history.is_unchecked_replay() && !cx.group.is_witness();
+        let is_replay = is_new_disk
+            && self.had_no_log
+            && self.rounds.history.is_unchecked_replay()
+            && !cx.group.is_witness();
         is_replay.then_some(Finding::Replay)
     }
 
@@ -487,7 +493,7 @@ fn answer<I: Io>(
     (slot, digests): (Slot, Option<Digests>),
     listing: Result<Listing, String>,
 ) {
-    // In these two conditions, an adoption may choose the state.
+    // In these conditions, an adoption may choose the state.
     let condition = cx.group.health.condition();
     let listed = Listed {
         id,
@@ -495,7 +501,7 @@ fn answer<I: Io>(
         digest: digests.map(|digests| digests.portable),
         rows: digests.and_then(|digests| digests.as_rows()),
         is_withheld: !cx.group.is_visible()
-            && !matches!(condition, Condition::Disputed | Condition::Unverified),
+            && !matches!(condition, Condition::Unconfirmed | Condition::Unverified | Condition::Disputed),
         repairs: cx.group.metrics.state_repairs.get(),
         build: cx.group.settings.build,
         listing,

@@ -7,20 +7,19 @@ use serde::{Deserialize, Serialize};
 ///
 /// It says nothing about the rest of the group: a replica that serves may lag, or lack a leader. If several conditions
 /// apply, the replica is in the last of them, which permits the least. Each that refuses requests has an
-/// [alarm](crate::alarm) with the details.
+/// [alarm](crate::alarm) with the details, except [`Unconfirmed`](Self::Unconfirmed), which every rebuild passes through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "name", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Condition {
     /// It takes commands and queries.
     Serving,
-    /// It takes them too, but its state was rebuilt or repaired, and has not been compared with a peer's yet. It
-    /// is not ready, and does not become a voter.
-    Unconfirmed,
     /// Its state machine waits for something local, such as free space, and continues by itself.
     Waiting,
     /// Its state machine has stopped before a [poison](crate::Group::poison) command.
     Paused,
+    /// Its state was rebuilt or repaired, and has not been compared with a peer's yet. It does not become a voter.
+    Unconfirmed,
     /// It votes, but its database has lost its checksums, so its rows must first be compared with a peer's.
     Unverified,
     /// It votes, but its state differs from a peer's, and no majority confirms it.
@@ -61,10 +60,11 @@ pub(crate) enum Need {
 impl Condition {
     pub(crate) const fn admits(self, need: Need) -> bool {
         match self {
-            Self::Serving | Self::Unconfirmed => true,
+            Self::Serving => true,
             Self::Waiting => !matches!(need, Need::Latest),
             Self::Paused => matches!(need, Need::Any),
-            Self::Unverified
+            Self::Unconfirmed
+            | Self::Unverified
             | Self::Disputed
             | Self::Standby { .. }
             | Self::Withheld
@@ -152,9 +152,9 @@ mod tests {
     fn admission_leadership_the_probes_the_watchdog_and_the_advice_follow_from_the_condition() {
         let table = [
             (Serving, "stale bounded latest leads ready running votes", None),
-            (Unconfirmed, "stale bounded latest leads running votes", None),
             (Waiting, "stale bounded running votes", Some("check the disk and the file locks of")),
             (Paused, "stale running votes rescue", Some("skip the command that has paused")),
+            (Unconfirmed, "running votes", None),
             (Unverified, "running votes rescue", None),
             (Disputed, "running votes rescue", None),
             (Standby { awaits_upgrade: true }, "ready running votes", None),

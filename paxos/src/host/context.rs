@@ -117,6 +117,10 @@ impl GroupView {
             ),
             Condition::Standby { .. } => (UnavailableCause::Standby, STANDBY_REFUSAL.into()),
             Condition::Disputed => (UnavailableCause::Withheld, DISPUTE_REFUSAL.into()),
+            Condition::Unconfirmed => (
+                UnavailableCause::Withheld,
+                "this replica withholds its new state until a comparison confirms it; use another node".into(),
+            ),
             Condition::Unverified => (
                 UnavailableCause::Withheld,
                 "this replica withholds its state until a peer confirms it, or 'member adopt' chooses it; use another node"

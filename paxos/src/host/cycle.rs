@@ -192,7 +192,7 @@ impl<C> Host<C> {
             applying: Applying::new(offload),
             reads: Reads::new(offload),
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
-            audit: Audit::new(identity.node, machine.is_at(Slot::ZERO), now),
+            audit: Audit::new(identity.node, machine.is_at(Slot::ZERO), status.last == Slot::ZERO, now),
             repair,
             standby: Standby::default(),
             evidence,
@@ -364,7 +364,8 @@ impl<C> Host<C> {
             let until = held_until
                 .unwrap_or_else(|| request.deadline().into_iter().fold(now.plus(MAX_HOLD), Time::min));
             let awaits_takeover = cx.machine.interpreter().is_some() && self.parts.standby.holds_requests();
-            let awaits_scan = cx.group.health.condition() == Condition::Unverified;
+            let awaits_scan =
+                matches!(cx.group.health.condition(), Condition::Unconfirmed | Condition::Unverified);
             // Peers that are up answer a copy at once.
             if now < until && (awaits_takeover || awaits_scan || self.parts.copy.is_some()) {
                 return self.held.push((until, caller, request));

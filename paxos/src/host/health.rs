@@ -21,9 +21,9 @@ use crate::{
 /// Every condition, at the index that [`Health`] stores.
 const CONDITIONS: [Condition; 14] = [
     Condition::Serving,
-    Condition::Unconfirmed,
     Condition::Waiting,
     Condition::Paused,
+    Condition::Unconfirmed,
     Condition::Unverified,
     Condition::Disputed,
     Condition::Standby { awaits_upgrade: true },
@@ -39,13 +39,13 @@ const CONDITIONS: [Condition; 14] = [
 /// A cause of a condition. Each has its own owner, so several may apply at once. The last one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
-    /// Set by [`repair`](super::repair).
-    Unconfirmed,
     /// Set by the [`Guard`](super::poison::Guard).
     Waiting,
     /// Set by [`applying`](super::applying).
     Paused,
     /// Set by [`repair`](super::repair).
+    Unconfirmed,
+    /// Likewise.
     Unverified,
     /// Likewise.
     Disputed,
@@ -222,7 +222,7 @@ impl Health {
 mod tests {
     use std::vec::Vec;
 
-    use super::{super::condition::Need, *};
+    use super::*;
 
     fn health() -> Health {
         Health::new(NodeId(1), GroupId(1))
@@ -237,7 +237,7 @@ mod tests {
         for condition in CONDITIONS[1..].iter().filter(|it| it.is_running()) {
             let health = health();
             health.enter(*condition, "why".into());
-            let alarms = usize::from(!condition.admits(Need::Latest));
+            let alarms = usize::from(*condition != Condition::Unconfirmed);
             assert_eq!((health.condition(), kinds(&health).len()), (*condition, alarms));
             health.leave(Cause::of(*condition).unwrap());
             assert_eq!((health.condition(), kinds(&health).len()), (Condition::Serving, 0));

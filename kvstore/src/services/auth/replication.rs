@@ -11,7 +11,7 @@ use paxos::{
     ReadError, Slot,
     alarm::AlarmKind,
     core::Standing,
-    node::{Condition, GroupStatus, Read},
+    node::{GroupStatus, PoisonState, Read},
 };
 
 use super::users::{Snapshot, Users};
@@ -139,13 +139,12 @@ impl Auth {
     /// Whether the first group's replica may refuse reads until an operator can log in, and has applied all that it can.
     async fn awaits_operator(&self) -> bool {
         let Some(first) = self.cluster.replicas.first() else { return false };
-        match first.group().condition() {
-            Condition::Paused => true,
-            condition if condition.allows_rescue() => {
-                let status = first.status().await;
-                status.applied >= status.replica.chosen && status.applied > Slot::ZERO
-            }
-            _ => false,
+        if first.poison().is_some_and(|poison| poison.state == PoisonState::Paused) {
+            return true;
+        }
+        first.group().condition().allows_rescue() && {
+            let status = first.status().await;
+            status.applied >= status.replica.chosen && status.applied > Slot::ZERO
         }
     }
 

@@ -438,11 +438,11 @@ impl State {
 
     /// Whether a peer may take this state, at least soon.
     pub(super) fn is_healthy(&self) -> bool {
-        self.case.is_none() && (self.trust.condition().serves() || self.trust.is_chosen())
+        self.case.is_none() && (!self.trust.is_doubted() || self.trust.is_chosen())
     }
 
     fn asks(&self) -> bool {
-        self.case.is_some() || !self.trust.condition().serves()
+        self.case.is_some() || self.trust.is_doubted()
     }
 
     /// When the next [`Event::Tick`] is due at the latest.

@@ -110,8 +110,8 @@ fn a_state_serves_until_a_difference_is_known_and_again_once_it_is_confirmed_or_
         ("tie checksums-lost majority-of-digests", "Disputed"),
         ("refuted caught-up", "Unconfirmed"),
         ("tie adopted", "Unconfirmed"),
-        ("adopted", "Disputed"),
-        ("adopted majority-of-digests", "Serving"),
+        ("adopted", "Unconfirmed"),
+        ("adopted majority", "Serving"),
     ] {
         let steps = (0..).step_by(3).zip(history.split(' '));
         let trust =

@@ -20,7 +20,7 @@ use crate::{
 pub(super) enum Trust {
     /// Nothing is known against it.
     Confirmed,
-    /// It was replayed from the log, which may not give a state that an operator has adopted, or copied in a dispute.
+    /// It was replayed from the log, which may not give a state that an operator has adopted, or copied in a dispute or an adoption.
     Unconfirmed,
     /// The checksums of its database were computed again, and may cover damage.
     Unverified,
@@ -87,8 +87,6 @@ impl Trust {
                 Self::Chosen { needs, is_outvoted: false }
             }
             (this, Evidence::Dismissed) if this.has_differed() => Self::Abandoned,
-            // The rest of its former majority serves until the next round.
-            (Self::Confirmed, Evidence::Restored { is_adopted: true }) => Self::Disputed { needs },
             (this, Evidence::Restored { is_adopted }) if *is_adopted || this.has_differed() => {
                 Self::Unconfirmed
             }
@@ -161,6 +159,11 @@ impl Trust {
     /// Whether the state may be the only right one, so that nothing may replace it without a copy and a report.
     pub(super) const fn has_differed(&self) -> bool {
         !matches!(self, Self::Confirmed | Self::Unconfirmed | Self::Unverified | Self::Abandoned)
+    }
+
+    /// Whether it refuses clients for a reason other than being new.
+    pub(super) const fn is_doubted(&self) -> bool {
+        !matches!(self.condition(), Condition::Serving | Condition::Unconfirmed)
     }
 
     pub(super) const fn is_chosen(&self) -> bool {
