@@ -92,8 +92,8 @@ impl Verdict {
         // Also if a majority agrees, which may be the one that runs a faulty release.
         let differing = first(AlarmKind::StateDiffers)
             .map(|(node, alarm)| (Health::Down, format!("the replicas differ: on node {node}, {alarm}")));
-        let worst =
-            disputed.or(differing).into_iter().chain(lost).chain(worst).max_by_key(|(health, _)| *health);
+        let worst = disputed
+            .or_else(|| differing.into_iter().chain(lost).chain(worst).max_by_key(|(health, _)| *health));
         let (health, text) = match (worst, any, poison) {
             (None, ..) => (Health::Down, "no node answers: start the nodes, or check --endpoints".into()),
             (Some((Health::Good, text)), Some((node, alarm)), _) => {

@@ -99,14 +99,21 @@ async fn a_leader_whose_clock_is_a_year_ahead_does_not_move_the_time() {
 }
 
 #[tokio::test]
-async fn a_new_group_serves_although_an_initial_member_never_starts() {
-    let ([one, two, _], members) = bind();
-    let _nodes = [
+async fn a_further_group_serves_although_an_initial_member_never_starts_it() {
+    let ([one, two, three], members) = bind();
+    let nodes = [
         start::<Tally2>(1, one, &members, Duration::ZERO).await,
         start::<Tally2>(2, two, &members, Duration::ZERO).await,
+        start::<Tally2>(3, three, &members, Duration::ZERO).await,
     ];
-    let tally = client::connect::<Tally2>(config(&members)).await.unwrap();
-    assert_eq!(tally.call(&Command2::Double).await, Ok(0));
+    let mut further = Vec::new();
+    for (node, first) in &nodes[..2] {
+        first.group().read_barrier().await.unwrap();
+        let origin = Origin::Members(members.clone());
+        further
+            .push(Replica::start(node, GroupId(2), origin, Machine::new(Tally2::default())).await.unwrap());
+    }
+    assert_eq!(further[0].handle().call(&Command2::Double).await, Ok(0));
 }
 
 static SCAN_HAS_BEGUN: Notify = Notify::const_new();

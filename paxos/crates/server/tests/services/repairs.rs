@@ -182,7 +182,8 @@ async fn without_a_majority_no_replica_answers_until_a_state_is_adopted() {
     let mut cluster = with_suspended_third_node().await;
     cluster.replica(2).handle().query(&1).await.unwrap();
     cluster.replica(2).group().save_snapshot().await.unwrap();
-    cluster.handle().call(&()).await.unwrap();
+    // It causes a comparison, which may withhold its reply.
+    let _ = cluster.handle().call(&()).await;
     sleep(Duration::from_secs(20)).await;
     cluster.restart(1).await;
     for node in 1..=3 {
