@@ -630,7 +630,7 @@ impl Parts {
             match **extension {
                 _ if cx.group.membership.member(node).is_none() => return,
                 Extension::Seek { needs, trimmed, chosen } => {
-                    self.repair.on_seek(cx, node, (needs, trimmed), chosen)
+                    self.repair.on_seek(cx, node, (needs, trimmed), chosen);
                 }
                 Extension::Condition { is_healthy } => self.repair.on_condition(cx, from, is_healthy),
                 Extension::Standing { standing, wants_answer } => {

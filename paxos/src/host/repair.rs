@@ -393,7 +393,7 @@ impl Repair {
         match effect {
             Effect::SetAside(copy) => self.set_aside(cx, *copy),
             Effect::Fetch(donors) => {
-                self.needs = cx.replica.replace_state(cx.machine.reaches(), donors.clone())
+                self.needs = cx.replica.replace_state(cx.machine.reaches(), donors.clone());
             }
             Effect::Ask => {
                 let case = self.state.case.as_ref();

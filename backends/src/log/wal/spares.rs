@@ -265,7 +265,7 @@ fn fill(path: &Path, bytes: u64, is_urgent: &AtomicBool) -> io::Result<()> {
         // On such a file system, the store checks the free space before each commit.
         Err(_) => {
             directory::with_descriptors(|| directory::private().write(true).create_new(true).open(path))?
-                .set_len(bytes)?
+                .set_len(bytes)?;
         }
         Ok(()) => {}
     }

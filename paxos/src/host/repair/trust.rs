@@ -79,7 +79,6 @@ impl Trust {
                 Self::Outvoted { needs: needs.max(Depth::Whole), why }
             }
             (_, Evidence::ChecksumsLost) => Self::Disputed { needs: needs.max(Depth::Whole) },
-            (_, Evidence::NothingToCompare) | (Self::Unconfirmed, Evidence::NoPeerReports) => Self::Confirmed,
             (Self::Outvoted { .. }, Evidence::LastCopy) => Self::Disputed { needs },
             (Self::Outvoted { .. }, Evidence::Kept) => Self::Chosen { needs, is_outvoted: true },
             (this @ Self::Chosen { .. }, Evidence::Kept) => this,
@@ -90,7 +89,8 @@ impl Trust {
             (this, Evidence::Restored { is_adopted }) if *is_adopted || this.has_differed() => {
                 Self::Unconfirmed
             }
-            (_, Evidence::Restored { .. }) => Self::Confirmed,
+            (_, Evidence::Restored { .. } | Evidence::NothingToCompare)
+            | (Self::Unconfirmed, Evidence::NoPeerReports) => Self::Confirmed,
             (this, _) => this,
         }
     }
