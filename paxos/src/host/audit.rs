@@ -147,7 +147,7 @@ impl Audit {
             && self.had_no_log
             && self.rounds.history.is_unchecked_replay()
             && !cx.group.is_witness();
-        is_replay.then_some(Finding::Replay)
+        (is_replay && !cx.group.has_left()).then_some(Finding::Replay)
     }
 
     /// Whether a job may be reading the machine's state.

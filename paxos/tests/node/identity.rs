@@ -75,6 +75,7 @@ async fn a_node_that_is_rebuilt_with_its_clock_behind_halts_and_says_so() {
     let (mut cluster, _) = with_data(config()).await;
     wipe(&mut cluster, 3).await;
     cluster.start_node(3).await;
+    sleep(SETTLE).await;
     cluster.group(3).propose(text("later")).await.unwrap();
     sleep(SETTLE).await;
     wipe(&mut cluster, 3).await;
