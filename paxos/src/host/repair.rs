@@ -66,6 +66,9 @@ pub(super) struct Repair {
     files: Option<Arc<dyn FileCheck>>,
     /// The database reports lost checksums at each start until it is told that its contents are right.
     owes_verification: bool,
+    /// The log was empty at the start, and nothing is known about the state yet. A leader hears that a new disk has
+    /// caught up before the host finds that it is replaying.
+    is_blank: bool,
     /// Set while a job sets the state aside.
     copying: Option<(Aside, CancelOnDrop)>,
     /// During a fetch, the slot that the log must reach.
@@ -103,6 +106,7 @@ impl Repair {
             record,
             files: files.map(Arc::from),
             owes_verification,
+            is_blank: replica.status(now).last == Slot::ZERO && !own.storage.is_witness(),
             copying: None,
             needs: Slot::ZERO,
             restriction: None,
@@ -132,6 +136,8 @@ impl Repair {
     pub(super) fn restraint(&self, is_on_standby: bool) -> Restraint {
         if is_on_standby && self.restriction != Some(Restriction::MayLead) {
             Restraint::Withheld
+        } else if self.is_blank && self.state.restraint() == Restraint::None {
+            Restraint::NoPromotion
         } else {
             self.state.restraint()
         }
@@ -330,6 +336,7 @@ impl Repair {
     /// Returns the effects, of which the caller executes [`Effect::Halt`] and [`Effect::RefuseSnapshot`].
     #[cold]
     fn step<I: Io>(&mut self, cx: &mut Context<'_, I>, event: Event) -> Vec<Effect> {
+        self.is_blank &= !matches!(event, Event::Evidence(_) | Event::Restored);
         let facts = self.facts(cx);
         let outline = |state: &State| (state.condition(), state.trust.awaits(), state.is_due(facts.now));
         let before = outline(&self.state);
