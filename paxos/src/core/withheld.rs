@@ -14,7 +14,10 @@ use crate::types::{NodeId, Slot};
 impl Replica {
     /// Returns whether that is a change.
     pub(crate) fn restrain(&mut self, restraint: Restraint) -> bool {
-        let has_changed = mem::replace(&mut self.base.catch_up.restraint, restraint) != restraint;
+        let before = mem::replace(&mut self.base.catch_up.restraint, restraint);
+        // A voter needs no promotion, so its group may stay quiesced.
+        let has_changed =
+            before != restraint && (before.max(restraint) > Restraint::NoPromotion || !self.base.is_voter());
         if has_changed {
             self.base.needs_flush = true;
             self.wake();
