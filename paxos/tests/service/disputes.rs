@@ -197,7 +197,9 @@ impl Shard<'_> {
             Some(())
         };
         eventually("the adoption is confirmed", are_in_sync).await;
-        for node in &self.nodes {
+        // Only the chosen replica still has the whole log, so the others replay it while that one leads.
+        for node in self.nodes.iter().rev() {
+            elect(self.cluster, self.id, self.nodes[0]).await;
             self.cluster.lose_disk(*node).await;
             self.cluster.start_node(*node).await;
             eventually("the node is rebuilt", are_in_sync).await;

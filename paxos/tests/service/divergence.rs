@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use paxos::{Group, GroupId, NodeId, Read, node::Condition};
+use paxos_transports::in_process::Faults;
 use tokio::time::sleep;
 
 use crate::{
@@ -169,6 +170,9 @@ impl Shard<'_> {
 
     /// Fails the run if one of `nodes` withholds its state during `part`, however briefly.
     pub(crate) async fn never_stopping(&self, nodes: &[u64], part: impl Future<Output = ()>) {
+        // The report of the wrong replica may arrive well before that of a right one.
+        let delay = MILLISECOND..40 * MILLISECOND;
+        self.cluster.network.set_faults(Faults { delay, ..Faults::default() });
         let watch = async {
             loop {
                 for group in nodes.iter().filter_map(|node| self.group(*node)) {

@@ -272,7 +272,12 @@ impl Leader {
         if pulse.round >= contact.answered {
             contact.answered = pulse.round;
             contact.is_ready = pulse.ready;
-            peer.has_state = pulse.checkpoint != LogHash::NO_STATE;
+            // Until it has learned the membership, a new disk may take itself for an initial voter.
+            let current = base.log.membership();
+            let member = current.membership.member(from);
+            let is_new_disk = member.zip(peer.storage).is_some_and(|(member, disk)| !member.admits(disk));
+            peer.has_state =
+                pulse.checkpoint != LogHash::NO_STATE && (!is_new_disk || pulse.chosen >= current.at);
             peer.last_stored = pulse.life.holds.slot;
             peer.is_syncing = pulse.received > pulse.accepted.max(pulse.chosen);
         }
