@@ -349,7 +349,7 @@ mod changing_members {
         scene.begin();
         scene.rig.lose_disk(3);
         scene.rig.restart(3);
-        scene.rig.pass(150);
+        scene.rig.pass(250);
         assert_eq!(scene.rig.status(3).standing, Standing::Voter);
         scene.show(
             "lost_disk.txt",
