@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The variable that holds the password itself. There is no flag for it, which would be visible in `ps`.
-pub(super) const PASSWORD_VARIABLE: &str = "KVSTORE_PASSWORD";
+const PASSWORD_VARIABLE: &str = "KVSTORE_PASSWORD";
 
 /// The login of a client. A node uses it to log in to other nodes.
 #[derive(Clone, Debug, Default, Args)]
@@ -28,10 +28,7 @@ pub struct LoginOptions {
 impl LoginOptions {
     /// Reads the password, if there is one, and makes it the default login of the process.
     pub(crate) fn install(&self) -> Result<()> {
-        let secret = match &self.password_file {
-            Some(file) => read_password(file)?,
-            None => Secret(std::env::var(PASSWORD_VARIABLE).unwrap_or_default()),
-        };
+        let secret = read_password(self.password_file.as_deref())?;
         if !secret.0.is_empty() {
             net::install_login(Login { user: self.user.clone().unwrap_or_else(|| "default".into()), secret });
         } else if let Some(user) = &self.user {
@@ -78,6 +75,11 @@ impl TlsOptions {
     }
 }
 
-pub(super) fn read_password(file: &Path) -> Result<Secret> {
-    Secret::from_file(file).map_err(|error| Failure::usage(format!("--password-file {error}")))
+/// The password in `file`, or else in [`PASSWORD_VARIABLE`]. It is empty if there is neither.
+pub(super) fn read_password(file: Option<&Path>) -> Result<Secret> {
+    if let Some(file) = file {
+        return Secret::from_file(file).map_err(|error| Failure::usage(format!("--password-file {error}")));
+    }
+    let text = std::env::var_os(PASSWORD_VARIABLE).unwrap_or_default().into_string();
+    text.map(Secret).map_err(|_| Failure::usage(format!("{PASSWORD_VARIABLE} is not valid UTF-8")))
 }

@@ -20,7 +20,7 @@ use paxos_server::{
 use super::{
     archive::{Filter, ReplayOptions},
     bench,
-    credentials::{LoginOptions, PASSWORD_VARIABLE},
+    credentials::LoginOptions,
     demo, export, import, keys, redis_conf,
     serve::{self, ServeOptions, THREADS_DETAILS, THREADS_HELP},
     values,
@@ -154,12 +154,6 @@ impl CommandLine for KvStore {
     /// Warns about settings that appear to secure the node but do not.
     fn warnings(&self, settings: &Settings) -> Vec<String> {
         let mut warnings = Vec::new();
-        if std::env::var_os(PASSWORD_VARIABLE).is_some() && !settings.is_set("password-file") {
-            warnings.push(format!(
-                "{PASSWORD_VARIABLE} is used to log in to other nodes and does not make this node ask for a \
-                 password; use --password-file for that"
-            ));
-        }
         let resp = settings.value("resp");
         if settings.is_set("tls-client-auth")
             && resp.is_none_or(|resp| !resp.is_empty() && !resp.eq_ignore_ascii_case("off"))

@@ -86,6 +86,10 @@ pub(super) struct ServeOptions {
     clients: ClientHandlingOptions,
     #[command(flatten, next_help_heading = "Clients")]
     server: Options,
+    /// Serve other machines without a password or a client certificate, and turn protected mode off. Anyone who
+    /// reaches such a port can read and change all data. A password that is set is still enforced
+    #[arg(long, env = "KVSTORE_ALLOW_UNAUTHENTICATED_ACCESS", help_heading = "Access")]
+    allow_unauthenticated_access: bool,
     /// Which keys to evict at --max-memory, as in Redis' maxmemory-policy. The allkeys policies can evict any
     /// key, including locks and queues. Use the same value on every node
     #[arg(long, env = "KVSTORE_MAX_MEMORY_POLICY", default_value_t, value_name = "POLICY")]
@@ -169,12 +173,10 @@ struct ClientHandlingOptions {
 }
 
 impl ServeOptions {
-    /// The node's configuration, not validated yet. Reads the password file.
+    /// The node's configuration, not validated yet. Reads the password.
     pub(super) fn node_config(&self, node: NodeConfig, plugins: Plugins) -> Result<Config> {
         let Self { advertise, replication, storage, clients, mut server, .. } = self.clone();
-        if let Some(file) = &server.access.password_file {
-            server.access.password = read_password(file)?;
-        }
+        server.access.password = read_password(server.access.password_file.as_deref())?;
         if server.room.max_memory == AUTO_MAX_MEMORY {
             server.room.max_memory = 0;
         }
@@ -188,6 +190,7 @@ impl ServeOptions {
             http: listener(&self.http),
             sentinel: listener(&clients.sentinel),
             sentinel_without_password: clients.sentinel_without_password,
+            allow_unauthenticated_access: self.allow_unauthenticated_access,
             tls: self.tls.config(),
             advertise_resp: advertise.resp,
             advertise_tls_resp: advertise.tls_resp,
@@ -245,7 +248,7 @@ pub(super) fn server(mut config: Config, is_witness: bool) -> (Server<Arc<Servin
     if !is_witness {
         fit_to_cgroup(&mut config);
     }
-    let settings = if is_witness { node::witness_config(&config) } else { config.for_server() };
+    let settings = config.for_server();
     (node::server(config), settings)
 }
 

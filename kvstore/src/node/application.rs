@@ -35,13 +35,6 @@ pub(crate) fn server(config: Config) -> Server<Arc<Serving>> {
     Server::application(program, store).task(async |serving| serving.run().await)
 }
 
-/// A witness has no users, so the default user's password protects its HTTP port.
-pub(crate) fn witness_config(config: &Config) -> paxos_server::Config {
-    let mut settings = config.for_server();
-    settings.password = Some(config.server.access.password.clone()).filter(|password| !password.0.is_empty());
-    settings
-}
-
 struct Store {
     config: Config,
     bound: Bound,
@@ -80,6 +73,7 @@ impl Application for Store {
         let mut ports = Exposure::default();
         let access = &config.server.access;
         ports.has_password = access.protected_mode || !access.password.0.is_empty();
+        ports.checks_http_logins = true;
         ports.add("--resp", config.resp.as_ref());
         ports.add("--sentinel", config.sentinel.as_ref());
         let advertised = config.advertise_tls_resp.as_ref().or(config.advertise_resp.as_ref());

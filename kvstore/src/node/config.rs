@@ -72,6 +72,9 @@ pub struct Config {
     pub sentinel: Option<String>,
     /// Whether clients of `sentinel` find the master without logging in.
     pub sentinel_without_password: bool,
+    /// Lets ports that other machines can reach serve without a password or a client certificate. Otherwise the node
+    /// refuses to start with such a port, and runs in protected mode. A password is still enforced.
+    pub allow_unauthenticated_access: bool,
     /// The TLS listeners, and TLS between nodes.
     pub tls: TlsConfig,
     /// The address at which other nodes reach `peer`, if it differs.
@@ -164,6 +167,7 @@ impl Config {
             http: Some("127.0.0.1:7201".into()),
             sentinel: None,
             sentinel_without_password: false,
+            allow_unauthenticated_access: false,
             tls: TlsConfig::default(),
             advertise_peer: node.advertise_peer,
             advertise_resp: None,
@@ -225,6 +229,8 @@ impl Config {
         config.http.clone_from(&self.http);
         config.tls_http.clone_from(&self.tls.http);
         config.advertise_http.clone_from(&self.advertise_http);
+        config.password = Some(self.server.access.password.clone()).filter(|password| !password.0.is_empty());
+        config.allow_unauthenticated_access = self.allow_unauthenticated_access;
         config.certificates = net::certificates().cloned();
         config.tls_peers = Some(self.tls.peers);
         config.tls_peer_name.clone_from(&self.tls.peer_name);

@@ -25,8 +25,5 @@ mod values;
 pub use kvstore_blobs::Engine as ValueStorage;
 pub use paxos_server::{ArchiveAccess, ArchiveConfig, Automatic, RestorePoint};
 
-pub(crate) use self::{
-    application::{server, witness_config},
-    serving::Serving,
-};
+pub(crate) use self::{application::server, serving::Serving};
 pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};

@@ -81,6 +81,10 @@ pub(super) struct ServeFlags {
     /// A file whose first line is a password that gives access only to the web page, the status and /metrics
     #[arg(long, env = "PROGRAM_MONITOR_PASSWORD_FILE", value_name = "FILE")]
     monitor_password_file: Option<PathBuf>,
+    /// Start although other machines can reach --peer or --http without a password or a certificate. Anyone who
+    /// reaches those ports can read and change all data
+    #[arg(long, env = "PROGRAM_ALLOW_UNAUTHENTICATED_ACCESS")]
+    allow_unauthenticated_access: bool,
     /// The address for administration [default: --tls-http or --http, with the peer address's host instead of
     /// 0.0.0.0]
     #[arg(
@@ -254,6 +258,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         listen,
         http,
         monitor_password_file,
+        allow_unauthenticated_access,
         advertise_http,
         tls_listen,
         tls_http,
@@ -281,6 +286,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         advertise_http,
         password,
         monitor_password,
+        allow_unauthenticated_access,
         certificates,
         tls_peers,
         tls_peer_name,

@@ -12,6 +12,9 @@ use crate::{
 #[non_exhaustive]
 pub struct Exposure {
     pub has_password: bool,
+    /// Whether the application's [routes](crate::node::Running::routes) check the logins on the operators' port, so
+    /// that the node does not ask for its own password there.
+    pub checks_http_logins: bool,
     /// With their flags.
     listeners: Vec<(&'static str, String)>,
     /// The advertised or bound addresses of those with TLS.

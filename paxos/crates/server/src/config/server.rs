@@ -45,6 +45,9 @@ pub struct Config {
     pub password: Option<Secret>,
     /// A second password, which gives access only to the web page, the status and the metrics.
     pub monitor_password: Option<Secret>,
+    /// Lets ports that other machines can reach serve without a password or a client certificate. Otherwise the node
+    /// refuses to start with such a port. A `password` is still enforced.
+    pub allow_unauthenticated_access: bool,
     /// This node's certificate, and the CAs to trust.
     pub certificates: Option<Certificates>,
     /// TLS between nodes. By default it is required if there are `certificates`.
@@ -72,6 +75,7 @@ impl Config {
             advertise_http: None,
             password: None,
             monitor_password: None,
+            allow_unauthenticated_access: false,
             certificates: None,
             tls_peers: None,
             tls_peer_name: None,

@@ -147,6 +147,7 @@ impl Node<()> {
     ) -> Result<Self> {
         let layout = definition.application.layout();
         let setup = definition.setup(&layout, config)?;
+        let checks_logins = definition.application.exposure().checks_http_logins;
         let Definition { mut application, extras: Extras { routes, listeners, tasks, metrics }, .. } =
             definition;
 
@@ -177,7 +178,7 @@ impl Node<()> {
         let instance = Arc::new(Instance {
             local: local.0.clone(),
             running,
-            password: config.password.clone(),
+            password: config.password.clone().filter(|_| !checks_logins),
             monitor_password: config.monitor_password.clone(),
             own_metrics: Box::new(move |to: &mut Exposition| {
                 metrics.iter().for_each(|expose| expose(&(), to));

@@ -18,7 +18,6 @@ use super::{
 use crate::{
     admin::{FullReport, LocalNode, Protocol, View, witnesses::Announcement},
     backup::BackupFormat,
-    config::Exposure,
     error::StartError,
     failure::Result,
     net::{CERTIFICATE_METRICS, Certificates},
@@ -60,10 +59,6 @@ impl Application for Witness {
 
     fn check(&self) -> Result<Vec<String>> {
         self.application.check()
-    }
-
-    fn exposure(&self) -> Exposure {
-        self.application.exposure()
     }
 
     fn endpoint(&self, _: &str) -> Option<String> {
