@@ -56,7 +56,8 @@ pub(super) async fn slow_log(
         let reason = "SLOWLOG GET requires a client certificate, which HTTP does not check\n";
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
-    let Some(known) = server.services.auth.users.find(&user) else {
+    let users = &server.services.auth.users;
+    let Some(known) = users.find(users.resolve(&user, password.as_bytes())) else {
         return (StatusCode::SERVICE_UNAVAILABLE, "this node has not loaded its users yet\n").into_response();
     };
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();

@@ -183,6 +183,7 @@ impl Auth {
         name: &[u8],
         password: &[u8],
     ) -> Result<(), RequestError> {
+        let name = str::from_utf8(name).map_or(name, |name| self.users.resolve(name, password).as_bytes());
         if !self.users.are_known()
             && let (Ok(name), Ok(password)) = (str::from_utf8(name), str::from_utf8(password))
             && let Some(Some(user)) = self.provisional_user(name).await
@@ -263,7 +264,7 @@ impl Auth {
     /// `None` if the users cannot be determined.
     pub(crate) async fn allows_http(&self, credentials: Option<(&str, &str)>) -> Option<bool> {
         let (name, password) = credentials.unwrap_or((DEFAULT_USER, ""));
-        let user = self.find_user(name).await?;
+        let user = self.find_user(self.users.resolve(name, password.as_bytes())).await?;
         let Some(user) = user.filter(|user| user.accepts(password.as_bytes())) else {
             if credentials.is_some() {
                 self.users.failed_logins.increment();
@@ -277,7 +278,7 @@ impl Auth {
     /// Looks up a user; `None` if this node cannot tell. Monitoring must work on a node that starts without a
     /// majority, so this falls back to the local replica.
     async fn local_user(&self, name: &str) -> Option<Lookup> {
-        if self.users.are_known() {
+        if self.users.are_known() || self.users.monitor(name).is_some() {
             return Some(self.users.find(name));
         }
         let status = self.cluster.replicas.first()?.status().await;

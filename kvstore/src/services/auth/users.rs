@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard,
+        Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -29,6 +29,9 @@ use crate::{
     settings::Tuned,
 };
 
+/// The user of `--monitor-password-file`. It is never stored, so it needs no majority and is in no backup.
+const MONITOR_USER: &str = "(monitor)";
+
 /// The users as this node knows them, and its record of denied access.
 #[derive(Debug)]
 pub(crate) struct Users {
@@ -42,6 +45,8 @@ pub(crate) struct Users {
     /// The default user with the password of `--password-file`, in force until the cluster stores a user.
     initial: Option<Arc<User>>,
     initial_password: Secret,
+    /// [`MONITOR_USER`], if the node has that flag.
+    monitor: OnceLock<Arc<User>>,
     pub(crate) protected_mode: bool,
 }
 
@@ -71,8 +76,32 @@ impl Users {
             failed_logins: Counter::default(),
             initial,
             initial_password: password.clone(),
+            monitor: OnceLock::new(),
             protected_mode,
         }
+    }
+
+    /// Adds the user of `--monitor-password-file`.
+    pub(crate) fn add_monitor(&self, password: &Secret) {
+        self.monitor.get_or_init(|| {
+            let mut user = User::initial(self.catalog, Some(&password.0));
+            for rule in ["resetkeys", "resetchannels", "-@all", "+info", "+kv.status"] {
+                user.apply(rule).expect("the rule is valid");
+            }
+            Arc::new(user)
+        });
+    }
+
+    /// The user of `--monitor-password-file`, if `name` is its name.
+    pub(crate) fn monitor(&self, name: &str) -> Option<Arc<User>> {
+        self.monitor.get().filter(|_| name == MONITOR_USER).cloned()
+    }
+
+    /// The user that these credentials are meant for. As in a service, the monitoring password goes with any name,
+    /// but a stored user that has the same password keeps its own permissions.
+    pub(crate) fn resolve<'a>(&self, name: &'a str, password: &[u8]) -> &'a str {
+        let is_monitor = self.monitor.get().is_some_and(|monitor| monitor.accepts(password));
+        if is_monitor && !self.accept(name, password) { MONITOR_USER } else { name }
     }
 
     pub(crate) fn not_loaded() -> RequestError {
@@ -96,7 +125,7 @@ impl Users {
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<Arc<User>> {
-        self.read().users.get(name).cloned()
+        self.monitor(name).or_else(|| self.read().users.get(name).cloned())
     }
 
     /// Adopts `snapshot` unless it is outdated: concurrent refreshes can finish in any order.
