@@ -23,7 +23,7 @@
 //! | `in-process` (default) | [`in_process::Network`] | tests and embedding: all nodes in one process, with partitions, loss and delay on request |
 //! | `tcp` | [`tcp::Tcp`] | nodes on different machines |
 //! | `tcp` | [`client::Client`] | processes outside the cluster |
-//! | `tls` | [`tcp::Security`] | TCP with mutual TLS |
+//! | `tcp`, `tls` | [`tcp::Security`] | TCP with a password; with mutual TLS |
 //!
 //! `Client` is for state machines that are not services.
 //!

@@ -11,7 +11,9 @@ use paxos_server::{
 };
 
 use crate::{
-    net::{CallError, Client, Login, from_json, redact, with_host, without_default_login},
+    net::{
+        CallError, Client, Login, Secret, default_login, from_json, redact, with_host, without_default_login,
+    },
     platform::{Platform, System},
     program::with_plugins,
     resp::Value,
@@ -29,6 +31,10 @@ pub(crate) fn system(plugins: Plugins) -> Arc<dyn Protocol> {
 impl Protocol for Resp {
     fn program(&self) -> Program {
         with_plugins(self.0.plugins())
+    }
+
+    fn password(&self) -> Option<Secret> {
+        default_login().map(|login| login.secret.clone())
     }
 
     async fn send(&self, endpoint: &str, request: &Request, timeout: Duration) -> Result<Bytes, CallFailure> {

@@ -90,6 +90,10 @@ pub(super) struct ServeOptions {
     /// reaches such a port can read and change all data. A password that is set is still enforced
     #[arg(long, env = "KVSTORE_ALLOW_UNAUTHENTICATED_ACCESS", help_heading = "Access")]
     allow_unauthenticated_access: bool,
+    /// Admit nodes that do not prove the password, as those of release 0.2.6 cannot. Anyone who reaches --peer can
+    /// then read and change all data, unless --tls-peers is require
+    #[arg(long, env = "KVSTORE_ALLOW_UNAUTHENTICATED_PEERS", help_heading = "Upgrades")]
+    allow_unauthenticated_peers: bool,
     /// Which keys to evict at --max-memory, as in Redis' maxmemory-policy. The allkeys policies can evict any
     /// key, including locks and queues. Use the same value on every node
     #[arg(long, env = "KVSTORE_MAX_MEMORY_POLICY", default_value_t, value_name = "POLICY")]
@@ -191,6 +195,7 @@ impl ServeOptions {
             sentinel: listener(&clients.sentinel),
             sentinel_without_password: clients.sentinel_without_password,
             allow_unauthenticated_access: self.allow_unauthenticated_access,
+            allow_unauthenticated_peers: self.allow_unauthenticated_peers,
             tls: self.tls.config(),
             advertise_resp: advertise.resp,
             advertise_tls_resp: advertise.tls_resp,

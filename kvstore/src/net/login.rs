@@ -22,7 +22,7 @@ impl Login {
 
 static DEFAULT_LOGIN: OnceLock<Login> = OnceLock::new();
 
-pub(super) fn default_login() -> Option<&'static Login> {
+pub(crate) fn default_login() -> Option<&'static Login> {
     DEFAULT_LOGIN.get()
 }
 

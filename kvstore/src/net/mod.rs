@@ -16,6 +16,7 @@ pub(crate) use paxos_server::net::{
 };
 pub use paxos_server::{CertificateError, Certificates, PeerTls, Secret, SecretError};
 
+pub(crate) use self::login::default_login;
 pub(crate) use self::{
     address::{TLS_SCHEME, redact, with_host, without_default_login},
     client::{CallError, connect, explain, from_json},

@@ -75,6 +75,8 @@ pub struct Config {
     /// Lets ports that other machines can reach serve without a password or a client certificate. Otherwise the node
     /// refuses to start with such a port, and runs in protected mode. A password is still enforced.
     pub allow_unauthenticated_access: bool,
+    /// Admits nodes that do not prove the password, as those of release 0.2.6 cannot.
+    pub allow_unauthenticated_peers: bool,
     /// The TLS listeners, and TLS between nodes.
     pub tls: TlsConfig,
     /// The address at which other nodes reach `peer`, if it differs.
@@ -168,6 +170,7 @@ impl Config {
             sentinel: None,
             sentinel_without_password: false,
             allow_unauthenticated_access: false,
+            allow_unauthenticated_peers: false,
             tls: TlsConfig::default(),
             advertise_peer: node.advertise_peer,
             advertise_resp: None,
@@ -231,6 +234,8 @@ impl Config {
         config.advertise_http.clone_from(&self.advertise_http);
         config.password = Some(self.server.access.password.clone()).filter(|password| !password.0.is_empty());
         config.allow_unauthenticated_access = self.allow_unauthenticated_access;
+        config.allow_unauthenticated_peers = self.allow_unauthenticated_peers;
+        config.holds_rollback = self.server.upgrade.hold_level;
         config.certificates = net::certificates().cloned();
         config.tls_peers = Some(self.tls.peers);
         config.tls_peer_name.clone_from(&self.tls.peer_name);

@@ -132,6 +132,10 @@ kinds! {
     CertificateRejected = "certificate_rejected", Critical;
     /// TLS handshakes with a peer fail.
     HandshakeFails = "handshake_fails", Critical;
+    /// A peer and this node have no password in common.
+    PasswordDiffers = "password_differs", Critical;
+    /// The peer port accepts an earlier password, or none, until every member has the current one.
+    PeerPortOpen = "peer_port_open", Warning;
     /// The TLS certificate has expired, or will soon.
     CertificateExpires = "certificate_expires", Warning;
     /// The CA certificate has expired, or will soon.

@@ -9,9 +9,9 @@ use std::{
 use paxos::{ClusterId, GroupId, sessions::ClientOptions};
 use tokio::io::DuplexStream;
 
-use crate::tls::MutualTls;
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, TlsError};
+use crate::{socket::keyring::Keyring, tls::MutualTls};
 
 /// Keeps every message well within the 32-bit length of a frame.
 const MAX_PAYLOAD_BYTES: usize = 1 << 30;
@@ -29,6 +29,7 @@ pub struct ClientConfig {
     pub(super) group: GroupId,
     pub(super) seeds: Vec<String>,
     pub(super) tls: Option<MutualTls>,
+    pub(super) keyring: Keyring,
     pub(super) pipes: Option<Arc<Pipes>>,
 }
 
@@ -58,8 +59,23 @@ impl ClientConfig {
             group,
             seeds,
             tls: None,
+            keyring: Keyring::default(),
             pipes: None,
         }
+    }
+
+    /// Proves the nodes' password, without sending it, and talks only to nodes that prove it too. With TLS, the
+    /// certificates do both instead.
+    #[must_use]
+    pub fn with_password(self, password: &str) -> Self {
+        self.with_keyring(Keyring::of(password))
+    }
+
+    /// Like [`with_password`](Self::with_password), while the password changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_keyring(self, keyring: Keyring) -> Self {
+        Self { keyring, ..self }
     }
 
     /// Replaces TCP, for tests in virtual time. `open` passes the other end to [`serve_pipe`](super::Server::serve_pipe).

@@ -16,6 +16,7 @@ use paxos::{NodeId, service::Cursor};
 use serde_bytes::ByteBuf;
 use tokio::{
     io::AsyncWriteExt,
+    net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     time::timeout,
 };
@@ -25,7 +26,7 @@ use super::{
     framing::{self, Reader, Writer, framed},
     protocol::{
         COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, MAX_WATCH_BYTES, Operation, Packed,
-        Request, Response, VERSION, View, Welcome,
+        Request, Response, VERSION, VERSION_WITH_PROOF, View, Welcome,
     },
     watches::Waiting,
 };
@@ -33,6 +34,8 @@ use crate::{
     lock::locked,
     socket::{
         self, Stream,
+        keyring::Key,
+        proof,
         verdict::{self, HandshakeError},
     },
 };
@@ -127,8 +130,7 @@ impl Connection {
         let limit = config.options.attempt;
         let (reader, writer, welcome) = match timeout(limit, handshake_with(config, &address)).await {
             Ok(Ok(connected)) => connected,
-            Ok(Err(HandshakeError::Io(error))) => return Err(format!("{address}: {error}")),
-            Ok(Err(HandshakeError::Refused(why))) => return Err(format!("{address}: {why}")),
+            Ok(Err(error)) => return Err(format!("{address}: {error}")),
             Err(_) => return Err(format!("{address}: no response within {limit:?}")),
         };
         let node = welcome.view.node;
@@ -270,14 +272,35 @@ async fn dial(config: &ClientConfig, address: &str) -> Result<framing::Stream, H
     if let Some(pipes) = &config.pipes {
         return Ok(Box::new((*pipes.0)(address)?));
     }
+    let keyring = &config.keyring;
+    if let Some(tls) = &config.tls {
+        let socket = begin(address, &preamble(VERSION, true)).await?;
+        return Ok(Box::new(tls.connect(socket, address).await?));
+    }
+    if keyring.has_password() {
+        let preamble = preamble(VERSION_WITH_PROOF, false);
+        match begin(address, &preamble).await {
+            Ok(mut socket) => {
+                proof::offer(&mut socket, keyring, &preamble).await?;
+                return Ok(Box::new(Stream::from(socket)));
+            }
+            // The node may run release 0.2.6.
+            Err(HandshakeError::Refused(_)) if keyring.accepts(Key::NONE) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Box::new(Stream::from(begin(address, &preamble(VERSION, false)).await?)))
+}
+
+fn preamble(version: u8, uses_tls: bool) -> Vec<u8> {
+    [&MAGIC[..], &[version, u8::from(uses_tls)]].concat()
+}
+
+async fn begin(address: &str, preamble: &[u8]) -> Result<TcpStream, HandshakeError> {
     let mut socket = socket::connect(address).await?;
-    socket.write_all(&[&MAGIC[..], &[VERSION, u8::from(config.tls.is_some())]].concat()).await?;
+    socket.write_all(preamble).await?;
     verdict::expect("the node", &mut socket, verdict::WELCOME).await?;
-    let stream = match &config.tls {
-        Some(tls) => tls.connect(socket, address).await?,
-        None => Stream::from(socket),
-    };
-    Ok(Box::new(stream))
+    Ok(socket)
 }
 
 async fn handshake_with(

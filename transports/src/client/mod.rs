@@ -44,9 +44,10 @@
 //! # Security
 //!
 //! A client connection carries only commands and queries for one group. It cannot carry peer messages or
-//! change the membership. Without TLS, however, nothing is authenticated: any process that reaches the port
-//! can open a peer connection. On an untrusted network, require TLS between the nodes and use
-//! [`ServerConfig::with_tls`], which also keeps client certificates from being accepted as a peer's.
+//! change the membership. If the nodes have a [password](crate::tcp::Security::with_password), a client needs it too
+//! ([`ClientConfig::with_password`]), and could then also open a peer connection. To give clients less than that, or on
+//! an untrusted network, require TLS between the nodes and use [`ServerConfig::with_tls`]. A client then needs only its
+//! certificate, which is not accepted as a peer's.
 //!
 //! All clients have the same rights, and are trusted not to interfere with each other's sessions.
 

@@ -3,7 +3,7 @@
 //! ```text
 //! client: MAGIC, version u8, uses TLS u8
 //! node:   "PxOk", or a refusal as in the peer handshake
-//!         (TLS handshake, if requested)
+//!         (TLS handshake if requested, or else a proof of the password if the version is `VERSION_WITH_PROOF`)
 //! client: Hello
 //! node:   Result<Welcome, String>
 //! client: Request...
@@ -29,6 +29,8 @@ use serde_bytes::ByteBuf;
 /// peeking at one byte identifies a client.
 pub(super) const MAGIC: [u8; 4] = *b"\xC1PxC";
 pub(super) const VERSION: u8 = 1;
+/// The same messages after a [proof](crate::socket::proof), whose prologue is the preamble. Release 0.2.6 refuses it.
+pub(super) const VERSION_WITH_PROOF: u8 = 2;
 
 /// Each side sends a message at least this often, so that silence means failure.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, Either, join_all},
+    future::{BoxFuture, Either, OptionFuture, join_all},
 };
 use paxos::{
     ClusterId, Group, GroupId, NodeId, ProposeError, Read,
@@ -35,7 +35,7 @@ use super::{
     framing::{self, Reader, Writer, framed},
     protocol::{
         COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Request, Response,
-        VERSION, View, Welcome,
+        VERSION, VERSION_WITH_PROOF, View, Welcome,
     },
     watches::Served,
 };
@@ -43,6 +43,8 @@ use crate::{
     lock::locked,
     socket::{
         Stream,
+        keyring::{Key, Keyring},
+        proof,
         verdict::{self, HandshakeError},
     },
     tls::MutualTls,
@@ -145,8 +147,8 @@ impl Server {
     #[doc(hidden)]
     pub fn serve_pipe(self, cluster: ClusterId, pipe: DuplexStream) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            if let Ok(Some(client)) = Accepted::welcome(&self, Box::new(pipe), cluster).await {
-                client.run().await;
+            if let Ok(Some(client)) = Accepted::welcome(&self, Box::new(pipe), None, cluster).await {
+                client.run(&Keyring::default()).await;
             }
         })
     }
@@ -170,16 +172,25 @@ impl Server {
         locked(&self.0.services).insert(service.group.id(), service);
     }
 
-    fn check_preamble(&self, [magic @ .., version, uses_tls]: [u8; 6]) -> Result<(), String> {
+    fn check_preamble(
+        &self,
+        [magic @ .., version, uses_tls]: [u8; 6],
+        keyring: &Keyring,
+    ) -> Result<(), String> {
         if magic != MAGIC {
             return Err("the caller is neither a node nor a client".into());
         }
-        if version != VERSION {
-            return Err(format!("the client uses protocol version {version}, this node version {VERSION}"));
+        if !(VERSION..=VERSION_WITH_PROOF).contains(&version) {
+            return Err(format!(
+                "the client uses protocol version {version}, this node version {VERSION_WITH_PROOF}"
+            ));
         }
         match (uses_tls != 0, self.tls().is_some()) {
             (false, true) => Err("this node requires TLS from clients".into()),
             (true, false) => Err("the client uses TLS, but this node accepts only plaintext clients".into()),
+            (false, false) if version == VERSION && !keyring.accepts(Key::NONE) => {
+                Err("this node has a password; pass it to `ClientConfig::with_password`, of release 0.3.0 or later".into())
+            }
             _ => Ok(()),
         }
     }
@@ -233,6 +244,8 @@ pub(crate) struct Accepted {
     service: Service,
     reader: Reader,
     writer: Writer,
+    /// The key that the client has proven. `None` if it has a certificate instead.
+    key: Option<Key>,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -242,6 +255,7 @@ impl Accepted {
     pub(crate) async fn handshake(
         server: Option<&Server>,
         mut socket: TcpStream,
+        keyring: &Keyring,
         cluster: ClusterId,
     ) -> Result<Option<Self>, HandshakeError> {
         let mut preamble = [0; 6];
@@ -249,20 +263,25 @@ impl Accepted {
         let Some(server) = server else {
             return verdict::refuse(&mut socket.into(), "this node does not accept clients".into()).await;
         };
-        if let Err(why) = server.check_preamble(preamble) {
+        if let Err(why) = server.check_preamble(preamble, keyring) {
             return verdict::refuse(&mut socket.into(), why).await;
         }
         socket.write_all(verdict::WELCOME).await?;
-        let stream = match server.tls() {
-            Some(tls) => tls.accept(socket).await?,
-            None => Stream::from(socket),
+        let (stream, key) = match (server.tls(), preamble) {
+            (Some(tls), _) => (tls.accept(socket).await?, None),
+            (None, [.., VERSION_WITH_PROOF, _]) => {
+                let key = proof::check(&mut socket, keyring, &preamble).await?;
+                (Stream::from(socket), Some(key))
+            }
+            (None, _) => (Stream::from(socket), Some(Key::NONE)),
         };
-        Self::welcome(server, Box::new(stream), cluster).await
+        Self::welcome(server, Box::new(stream), key, cluster).await
     }
 
     async fn welcome(
         server: &Server,
         stream: framing::Stream,
+        key: Option<Key>,
         cluster: ClusterId,
     ) -> Result<Option<Self>, HandshakeError> {
         let (mut reader, mut writer) = framed(stream, STALL_TIMEOUT);
@@ -285,7 +304,7 @@ impl Accepted {
         match server.admit(&reader.receive(0).await?, cluster) {
             Ok(Admission::Served(service, slot)) => {
                 writer.send(&welcome(service.view(), service.endpoint.is_some())).await?;
-                Ok(Some(Self { server: server.clone(), service, reader, writer, _slot: slot }))
+                Ok(Some(Self { server: server.clone(), service, reader, writer, key, _slot: slot }))
             }
             Ok(Admission::Redirected(view)) => {
                 writer.send(&welcome(view, false)).await?;
@@ -299,10 +318,12 @@ impl Accepted {
     }
 
     /// Serves requests until the connection ends. `InvalidData` means that the client broke the protocol.
-    pub(crate) async fn run(self) -> io::Error {
+    pub(crate) async fn run(self, keyring: &Keyring) -> io::Error {
         let config = &self.server.0.config;
         let (responses, outbox) = mpsc::unbounded_channel();
+        let retired = OptionFuture::from(self.key.map(|key| keyring.retired(key)));
         let Err(error) = tokio::select! {
+            Some(()) = retired => Err(io::Error::other("its password is no longer accepted")),
             end = self.service.read_requests(self.reader, responses, config) => end,
             end = self.service.write_responses(self.writer, outbox) => end,
         };

@@ -2,6 +2,8 @@
 
 mod backoff;
 pub(crate) mod eviction;
+pub(crate) mod keyring;
+pub(crate) mod proof;
 mod resolver;
 #[cfg_attr(not(feature = "tls"), path = "no_session.rs")]
 mod session;

@@ -5,7 +5,7 @@
 //! refusal = "PxNo", length u16, text
 //! ```
 
-use std::io;
+use std::{fmt, io};
 
 use bytes::BufMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -22,6 +22,18 @@ pub(crate) enum HandshakeError {
     Io(io::Error),
     /// One side rejected the other.
     Refused(String),
+    /// The two sides have no password in common.
+    Password(&'static str),
+}
+
+impl fmt::Display for HandshakeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io(error) => error.fmt(f),
+            Self::Refused(why) => f.write_str(why),
+            Self::Password(why) => f.write_str(why),
+        }
+    }
 }
 
 impl From<io::Error> for HandshakeError {

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! hello   = "PxHi", lowest version u8, highest version u8, lane u8, has run id u8, cluster u64, from u64, storage u64, to u64
-//! welcome = "PxOk", version u8, has run id u8, 0, 0, cluster u64, node u64
+//! welcome = "PxOk", version u8, has run id u8, has password u8, 0, cluster u64, node u64
 //! refusal = "PxNo", length u16, text
 //!
 //! question = "PxWh"
-//! answer   = "PxMe", cluster u64, node u64, length u16, text, run u64, storage u64
+//! answer   = "PxMe", cluster u64, node u64, length u16, text, run u64, storage u64, [1 if it has a password]
 //! ```
 //!
 //! The caller is the side that dials, and the acceptor is the side that listens. Integers are little-endian.
@@ -18,13 +18,16 @@
 //! own, and is then admitted or refused:
 //!
 //! ```text
-//! caller  = run u64, owns its address u8
+//! caller  = run u64, flags u8 (1: owns its address, 2: a proof follows)
+//!           [proof]
 //! verdict = "PxOk", or a refusal
 //! ```
 //!
+//! If the acceptor has a password, the caller gives a [proof](crate::socket::proof), whose prologue is the three
+//! messages before it. After an answer, a caller that needs a password from the other side gives one whose prologue is
+//! that answer. Release 0.2.6 neither gives nor takes proofs.
+//!
 //! Release 0.1.0 has no run ids and sends zero for the flag. Up to release 0.2.1, the answer has no storage id.
-
-use std::io;
 
 use bytes::{Buf, BufMut};
 use paxos::{ClusterId, Identity, NodeId, StorageId, transport::Lane, wire};
@@ -32,6 +35,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::socket::{
     Stream,
+    keyring::{Key, Keyring},
+    proof::{self, Proof},
     verdict::{HandshakeError, WELCOME, expect, printable, refuse, refused},
 };
 
@@ -39,6 +44,11 @@ const HELLO: &[u8; 4] = b"PxHi";
 const QUESTION: &[u8; 4] = b"PxWh";
 const ANSWER: &[u8; 4] = b"PxMe";
 const HAS_RUN_ID: u8 = 1;
+const HAS_PASSWORD: u8 = 1;
+const OWNS_ADDRESS: u8 = 1;
+const PROOF_FOLLOWS: u8 = 2;
+/// Without the magic.
+const HELLO_BYTES: usize = 36;
 /// The first byte of every TLS connection. No plaintext handshake starts with it.
 pub(super) const TLS_HANDSHAKE: u8 = 0x16;
 pub(super) const MAX_INTRODUCTION_BYTES: usize = 4 << 10;
@@ -108,16 +118,19 @@ pub(super) struct Caller {
     pub(super) run: Option<RunId>,
     /// The caller has reached itself at its address in the membership. Assumed for release 0.1.0.
     pub(super) owns_address: bool,
+    /// The key that the caller has proven.
+    pub(super) key: Key,
 }
 
-/// Performs the caller's side of the handshake. Returns the run id of the node that it reached.
+/// Performs the caller's side of the handshake. Returns the run id of the node that it reached, and its proof.
 pub(super) async fn call(
     stream: &mut Stream,
     Me { identity: me, run, owns_address }: Me,
+    keyring: &Keyring,
     to: NodeId,
     lane: Lane,
-) -> Result<Option<RunId>, HandshakeError> {
-    let mut hello = Vec::with_capacity(40);
+) -> Result<(Option<RunId>, Proof), HandshakeError> {
+    let mut hello = Vec::with_capacity(HELLO.len() + HELLO_BYTES);
     hello.put_slice(HELLO);
     hello.put_slice(&[wire::VERSION, wire::VERSION, lane as u8, HAS_RUN_ID]);
     hello.put_u64_le(me.cluster.0);
@@ -129,12 +142,13 @@ pub(super) async fn call(
     expect_welcome(stream, to).await?;
     let mut welcome = [0; 20];
     stream.read_exact(&mut welcome).await?;
-    let mut welcome = &welcome[..];
-    let version = welcome.get_u8();
-    let has_run_id = welcome.get_u8() == HAS_RUN_ID;
-    welcome.advance(2);
-    let cluster = ClusterId(welcome.get_u64_le());
-    let node = NodeId(welcome.get_u64_le());
+    let mut fields = &welcome[..];
+    let version = fields.get_u8();
+    let has_run_id = fields.get_u8() == HAS_RUN_ID;
+    let has_password = fields.get_u8() == HAS_PASSWORD;
+    fields.advance(1);
+    let cluster = ClusterId(fields.get_u64_le());
+    let node = NodeId(fields.get_u64_le());
     if version != wire::VERSION {
         return refused(format!("it speaks protocol version {version}, this node {}", wire::VERSION));
     }
@@ -145,15 +159,23 @@ pub(super) async fn call(
         return refused(format!("node {node} answered where node {to} was expected: check the addresses"));
     }
     if !has_run_id {
-        return Ok(None);
+        return Ok((None, Proof::absent(keyring)?));
     }
-    let reached = RunId::from_wire(stream.read_u64_le().await?);
+    let reached = stream.read_u64_le().await?;
     let mut own = Vec::with_capacity(9);
     own.put_u64_le(run.0);
-    own.put_u8(u8::from(owns_address));
-    stream.write_all(&own).await?;
+    own.put_u8(u8::from(owns_address) * OWNS_ADDRESS + u8::from(has_password) * PROOF_FOLLOWS);
+    let proof = if has_password {
+        stream.write_all(&own).await?;
+        let prologue = [&hello[..], WELCOME, &welcome, &reached.to_le_bytes(), &own].concat();
+        proof::offer(stream, keyring, &prologue).await?
+    } else {
+        let proof = Proof::absent(keyring)?;
+        stream.write_all(&own).await?;
+        proof
+    };
     expect_welcome(stream, to).await?;
-    Ok(reached)
+    Ok((RunId::from_wire(reached), proof))
 }
 
 async fn expect_welcome(stream: &mut Stream, to: NodeId) -> Result<(), HandshakeError> {
@@ -161,7 +183,7 @@ async fn expect_welcome(stream: &mut Stream, to: NodeId) -> Result<(), Handshake
 }
 
 /// Requests the other side's introduction.
-pub(super) async fn ask(stream: &mut Stream) -> Result<Answer, HandshakeError> {
+pub(super) async fn ask(stream: &mut Stream, keyring: &Keyring) -> Result<Answer, HandshakeError> {
     stream.write_all(QUESTION).await?;
     expect("it", stream, ANSWER).await?;
     let cluster = ClusterId(stream.read_u64_le().await?);
@@ -169,26 +191,48 @@ pub(super) async fn ask(stream: &mut Stream) -> Result<Answer, HandshakeError> {
     let length = usize::from(stream.read_u16_le().await?);
     let mut text = vec![0; length.min(MAX_INTRODUCTION_BYTES)];
     stream.read_exact(&mut text).await?;
-    let introduction = Introduction { cluster, node, text: String::from_utf8_lossy(&text).into_owned() };
     // Release 0.1.0 sends no run id.
     let run = stream.read_u64_le().await.ok().and_then(RunId::from_wire);
     let storage = stream.read_u64_le().await.ok().map(StorageId);
+    // The introduction names the address to which a joining node sends its password.
+    if !keyring.accepts(Key::NONE) {
+        match (run, storage, stream.read_u8().await) {
+            (Some(run), Some(storage), Ok(HAS_PASSWORD)) => {
+                let answer = encode_answer(Identity { cluster, node, storage }, run, &text);
+                proof::offer(stream, keyring, &answer).await?
+            }
+            _ => Proof::absent(keyring)?,
+        };
+    }
+    let introduction = Introduction { cluster, node, text: String::from_utf8_lossy(&text).into_owned() };
     Ok(Answer { introduction, run, storage })
 }
 
-async fn introduce(stream: &mut Stream, me: Me, text: &str) -> io::Result<()> {
-    let text = text.as_bytes();
+fn encode_answer(identity: Identity, run: RunId, text: &[u8]) -> Vec<u8> {
     let text = &text[..text.len().min(MAX_INTRODUCTION_BYTES)];
     let mut answer = Vec::with_capacity(38 + text.len());
     answer.put_slice(ANSWER);
-    answer.put_u64_le(me.identity.cluster.0);
-    answer.put_u64_le(me.identity.node.0);
+    answer.put_u64_le(identity.cluster.0);
+    answer.put_u64_le(identity.node.0);
     answer.put_u16_le(text.len() as u16);
     answer.put_slice(text);
-    answer.put_u64_le(me.run.0);
-    answer.put_u64_le(me.identity.storage.0);
-    stream.write_all(&answer).await?;
-    stream.shutdown().await
+    answer.put_u64_le(run.0);
+    answer.put_u64_le(identity.storage.0);
+    answer
+}
+
+async fn introduce(stream: &mut Stream, me: Me, keyring: &Keyring, text: &str) -> Result<(), HandshakeError> {
+    let answer = encode_answer(me.identity, me.run, text.as_bytes());
+    if !keyring.has_password() {
+        stream.write_all(&answer).await?;
+        return Ok(stream.shutdown().await?);
+    }
+    stream.write_all(&[&answer[..], &[HAS_PASSWORD]].concat()).await?;
+    match proof::check(stream, keyring, &answer).await {
+        // A caller that needs no proof closes the connection.
+        Ok(_) | Err(HandshakeError::Io(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Performs the acceptor's side of the handshake, and sends the reason if it refuses the caller. Returns
@@ -196,10 +240,11 @@ async fn introduce(stream: &mut Stream, me: Me, text: &str) -> io::Result<()> {
 pub(super) async fn answer(
     stream: &mut Stream,
     me: Me,
+    keyring: &Keyring,
     introduction: &str,
     verify_caller: impl AsyncFnOnce(Caller) -> Result<(), String>,
 ) -> Result<Option<Caller>, HandshakeError> {
-    match receive(stream, me, introduction, verify_caller).await {
+    match receive(stream, me, keyring, introduction, verify_caller).await {
         Err(HandshakeError::Refused(why)) => refuse(stream, why).await,
         received => received,
     }
@@ -208,32 +253,44 @@ pub(super) async fn answer(
 async fn receive(
     stream: &mut Stream,
     me: Me,
+    keyring: &Keyring,
     introduction: &str,
     verify_caller: impl AsyncFnOnce(Caller) -> Result<(), String>,
 ) -> Result<Option<Caller>, HandshakeError> {
-    let Some((mut caller, has_run_id)) = read_hello(stream, me.identity).await? else {
-        introduce(stream, me, introduction).await?;
+    let Some(hello) = read_hello(stream).await? else {
+        introduce(stream, me, keyring, introduction).await?;
         return Ok(None);
     };
+    let (mut caller, has_run_id) = parse_hello(&hello, me.identity)?;
+    let has_password = u8::from(keyring.has_password()) * HAS_PASSWORD;
     let mut welcome = Vec::with_capacity(32);
     welcome.put_slice(WELCOME);
-    welcome.put_slice(&[wire::VERSION, if has_run_id { HAS_RUN_ID } else { 0 }, 0, 0]);
+    welcome.put_slice(&[wire::VERSION, if has_run_id { HAS_RUN_ID } else { 0 }, has_password, 0]);
     welcome.put_u64_le(me.identity.cluster.0);
     welcome.put_u64_le(me.identity.node.0);
+    let mut proven = None;
     if has_run_id {
         welcome.put_u64_le(me.run.0);
         stream.write_all(&welcome).await?;
-        caller.run = RunId::from_wire(stream.read_u64_le().await?);
-        caller.owns_address = stream.read_u8().await? > 0;
+        let run = stream.read_u64_le().await?;
+        let flags = stream.read_u8().await?;
+        caller.run = RunId::from_wire(run);
+        caller.owns_address = flags & OWNS_ADDRESS > 0;
+        if flags & PROOF_FOLLOWS > 0 {
+            let prologue = [&HELLO[..], &hello, &welcome, &run.to_le_bytes(), &[flags]].concat();
+            proven = Some(proof::check(stream, keyring, &prologue).await);
+        }
         welcome.truncate(WELCOME.len());
     }
+    let key = proven.unwrap_or_else(|| proof::waive(keyring));
+    caller.key = key.inspect_err(|_| keyring.set_refused_caller(caller.node))?;
     verify_caller(caller).await.map_err(HandshakeError::Refused)?;
     stream.write_all(&welcome).await?;
     Ok(Some(caller))
 }
 
-/// Returns the caller and whether it sends a run id, or `None` if it only asks for the introduction.
-async fn read_hello(stream: &mut Stream, me: Identity) -> Result<Option<(Caller, bool)>, HandshakeError> {
+/// Returns the hello without its magic, or `None` if the caller only asks for the introduction.
+async fn read_hello(stream: &mut Stream) -> Result<Option<[u8; HELLO_BYTES]>, HandshakeError> {
     let mut magic = [0; 4];
     stream.read_exact(&mut magic).await?;
     if magic == *QUESTION {
@@ -245,8 +302,13 @@ async fn read_hello(stream: &mut Stream, me: Identity) -> Result<Option<(Caller,
     if magic != *HELLO {
         return refused(format!("the caller is not a node; it sent {:?}", printable(&magic)));
     }
-    let mut hello = [0; 36];
+    let mut hello = [0; HELLO_BYTES];
     stream.read_exact(&mut hello).await?;
+    Ok(Some(hello))
+}
+
+/// Returns the caller, and whether it sends a run id.
+fn parse_hello(hello: &[u8; HELLO_BYTES], me: Identity) -> Result<(Caller, bool), HandshakeError> {
     let mut hello = &hello[..];
     let lowest = hello.get_u8();
     let highest = hello.get_u8();
@@ -277,5 +339,5 @@ async fn read_hello(stream: &mut Stream, me: Identity) -> Result<Option<(Caller,
     let Some(lane) = Lane::ALL.into_iter().find(|known| *known as u8 == lane) else {
         return refused(format!("the caller wants lane {lane}, which this node does not know"));
     };
-    Ok(Some((Caller { cluster, node, storage, lane, run: None, owns_address: true }, has_run_id)))
+    Ok((Caller { cluster, node, storage, lane, run: None, owns_address: true, key: Key::NONE }, has_run_id))
 }

@@ -113,7 +113,7 @@ async fn serve(
         Ok(Ok(Admitted::Client(client))) => {
             // Clients have their own limit, so release this slot to keep it available for peers.
             drop(slot);
-            let error = client.run().await;
+            let error = client.run(&shared.security.keyring).await;
             if error.kind() == io::ErrorKind::InvalidData {
                 shared.reject_connection(remote, &format!("protocol violation by a client: {error}"));
             } else {
@@ -121,10 +121,10 @@ async fn serve(
             }
         }
         Ok(Ok(Admitted::Answered)) => {}
-        Ok(Err(HandshakeError::Refused(why))) => shared.reject_connection(remote, &why),
         Ok(Err(HandshakeError::Io(error))) => {
             shared.reject_connection(remote, &format!("the handshake failed: {error}"));
         }
+        Ok(Err(refusal)) => shared.reject_connection(remote, &refusal.to_string()),
         Err(_) => shared.reject_connection(remote, "the handshake timed out"),
     }
 }
@@ -136,8 +136,9 @@ async fn admit(
     inbox: &Inbox,
 ) -> Result<Admitted, HandshakeError> {
     let clients = shared.clients.get();
+    let keyring = &shared.security.keyring;
     if client::is_client(&socket).await? {
-        return client::Accepted::handshake(clients, socket, inbox.identity.cluster)
+        return client::Accepted::handshake(clients, socket, keyring, inbox.identity.cluster)
             .await
             .map(|client| client.map_or(Admitted::Answered, Admitted::Client));
     }
@@ -145,7 +146,8 @@ async fn admit(
     let verify_caller =
         async |caller: Caller| shared.verify_caller(inbox.identity.node, caller, remote).await;
     let mut stream = shared.security.admit(socket, clients.and_then(client::Server::tls)).await?;
-    let caller = handshake::answer(&mut stream, me, &shared.config.introduction, verify_caller).await?;
+    let caller =
+        handshake::answer(&mut stream, me, keyring, &shared.config.introduction, verify_caller).await?;
     Ok(caller.map_or(Admitted::Answered, |caller| Admitted::Peer(stream, caller)))
 }
 
@@ -197,6 +199,7 @@ async fn receive(
         end = read_frames(shared, reader, caller, inbox, &activity) => end,
         end = send_keepalives(shared, writer) => end,
         () = activity.until_silent(shared.config.silence_timeout) => End::Broken("keepalive timeout".into()),
+        () = shared.security.keyring.retired(caller.key) => End::Rejected("its password is no longer accepted".into()),
         // A newer connection replaced this one and dropped the sender.
         _ = superseded => End::Broken("the peer has made a new connection".into()),
     }

@@ -18,6 +18,7 @@
 //! * Both sides send keepalives when idle, and close a connection that is silent for
 //!   [`TcpConfig::silence_timeout`]. This detects a vanished host; a process that exits is noticed
 //!   immediately.
+//! * With [`Security::with_password`], the handshake includes a proof of the password by both sides.
 //! * With [`Security::tls`], all of this runs inside mutual TLS.
 //! * A broken connection is redialed with exponential backoff and jitter, or sooner if the peer connects to
 //!   this node.
@@ -58,7 +59,10 @@ pub use crate::socket::Stream;
 #[doc(hidden)]
 pub use {
     self::warnings::Warnings,
-    crate::socket::eviction::{Evictable, Ticket},
+    crate::socket::{
+        eviction::{Evictable, Ticket},
+        keyring::{Key, Keyring, PeerPassword},
+    },
 };
 
 /// How a [`Tcp`] transport behaves. Start from [`TcpConfig::new`].
@@ -171,7 +175,7 @@ impl Tcp {
         Self::bind_with(config, Security::default())
     }
 
-    /// Like [`bind`](Self::bind), with the given TLS settings between nodes.
+    /// Like [`bind`](Self::bind), with the given password and TLS settings.
     pub fn bind_with(config: TcpConfig, security: Security) -> Result<Self, TransportError> {
         config.check().map_err(TransportError::Configuration)?;
         let listen = || {

@@ -23,7 +23,7 @@ use super::{
     shared::{PeerState, Reached, Shared},
     silence::{Activity, keepalive_interval},
 };
-use crate::socket::{Backoff, verdict::HandshakeError};
+use crate::socket::{Backoff, keyring::PeerPassword, proof::Proof, verdict::HandshakeError};
 
 /// Keeps this node connected to a peer whenever the peer has an address.
 pub(super) async fn keep_connected(
@@ -34,6 +34,7 @@ pub(super) async fn keep_connected(
 ) {
     let mut backoff = Backoff::new(shared.config.min_backoff, shared.config.max_backoff);
     let mut last_failure = String::new();
+    let keyring = &shared.security.keyring;
     loop {
         let Some(target) = address.borrow_and_update().clone() else {
             if address.changed().await.is_err() {
@@ -47,14 +48,21 @@ pub(super) async fn keep_connected(
             _ = address.changed() => continue,
             dialed = dial(&shared, &peer, &inbox, &target) => dialed,
         };
-        match dialed {
-            Ok((streams, run)) => {
+        let password = match &dialed {
+            Ok((_, _, proof)) => Some(proof.password),
+            Err(HandshakeError::Password(_)) => Some(PeerPassword::Unknown),
+            Err(_) => None,
+        };
+        keyring.set_peer(peer.node, password);
+        match dialed.map_err(|error| error.to_string()) {
+            Ok((streams, run, proof)) => {
                 info!(node = %peer.node, address = %target, "connected");
                 last_failure.clear();
                 let since = Instant::now();
                 peer.set_reached(Reached::Run(run));
                 shared.identities.request_reverification();
-                let why = use_connection(&shared, &peer, &inbox, &mut address, &target, streams).await;
+                let why = use_connection(&shared, &peer, &inbox, &mut address, &target, streams, proof).await;
+                keyring.set_peer(peer.node, None);
                 peer.set_reached(Reached::Nobody);
                 let Some(why) = why else {
                     return;
@@ -81,39 +89,35 @@ pub(super) async fn keep_connected(
     }
 }
 
-/// Opens both connections to a peer and returns its run id. The error is a message for the log.
+/// Opens both connections to a peer, and returns its run id and its proof.
 async fn dial(
     shared: &Shared,
     peer: &PeerState,
     inbox: &Inbox,
     address: &str,
-) -> Result<([Stream; 2], Option<RunId>), String> {
+) -> Result<([Stream; 2], Option<RunId>, Proof), HandshakeError> {
     let limit = shared.config.handshake_timeout;
-    let lane = async |lane| -> Result<(Stream, Option<RunId>), String> {
+    let lane = async |lane| {
         let me = shared.identities.me(inbox.identity);
         let node = peer.node;
         let call = |mut stream: Stream| async move {
-            let run = handshake::call(&mut stream, me, node, lane).await?;
-            Ok((stream, run))
+            let reached = handshake::call(&mut stream, me, &shared.security.keyring, node, lane).await?;
+            Ok((stream, reached))
         };
-        match timeout(limit, shared.security.reach(address, call)).await {
-            Ok(Ok(connected)) => Ok(connected),
-            Ok(Err(HandshakeError::Refused(why))) => Err(why),
-            Ok(Err(HandshakeError::Io(error))) => Err(error.to_string()),
-            Err(_) => Err(format!("no answer within {limit:?}")),
-        }
+        let connected = timeout(limit, shared.security.reach(address, call)).await;
+        connected.map_err(|_| io::Error::other(format!("no answer within {limit:?}")))?
     };
     // Sequential, so that a peer that refuses this node does so only once.
-    let (control, run) = lane(Lane::Control).await?;
+    let (control, reached @ (run, proof)) = lane(Lane::Control).await?;
     let (bulk, other) = lane(Lane::Bulk).await?;
-    if run != other {
-        return Err("the peer restarted during the handshake".into());
+    if reached != other {
+        return Err(io::Error::other("the peer restarted during the handshake").into());
     }
-    Ok(([control, bulk], run))
+    Ok(([control, bulk], run, proof))
 }
 
-/// Sends frames until a connection breaks, the address changes or TLS can replace plaintext, and returns the
-/// reason. Returns `None` if the node is shutting down.
+/// Sends frames until a connection breaks, the address changes, its password is retired or TLS can replace plaintext,
+/// and returns the reason. Returns `None` if the node is shutting down.
 async fn use_connection(
     shared: &Shared,
     peer: &PeerState,
@@ -121,6 +125,7 @@ async fn use_connection(
     address: &mut watch::Receiver<Option<String>>,
     target: &str,
     [control, bulk]: [Stream; 2],
+    proof: Proof,
 ) -> Option<String> {
     shared.count(Some(peer), |counters| &counters.connects, 1);
     let plaintext = [&control, &bulk].map(|stream| shared.security.note(stream));
@@ -150,6 +155,7 @@ async fn use_connection(
         why = run_lane(shared, peer, Lane::Bulk, &bulk) => why,
         why = announce => why,
         _ = address.changed() => "its address changed".into(),
+        () = shared.security.keyring.retired(proof.key) => "its password is no longer accepted".into(),
         () = upgrade, if is_plaintext => "switching from plaintext to TLS".into(),
     };
     for lane in Lane::ALL {

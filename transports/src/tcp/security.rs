@@ -1,5 +1,5 @@
-//! Plaintext or TLS between nodes. A running cluster migrates in two steps: first every node accepts both and
-//! prefers TLS, then every node requires TLS.
+//! The password and TLS between nodes. A running cluster migrates to TLS in two steps: first every node accepts both
+//! and prefers TLS, then every node requires TLS.
 
 use std::{
     io,
@@ -21,6 +21,7 @@ use crate::tls::{Credentials, Requirement, TlsError};
 use crate::{
     socket::{
         Backoff, connect,
+        keyring::Keyring,
         verdict::{self, HandshakeError},
     },
     tls::MutualTls,
@@ -30,11 +31,12 @@ use crate::{
 const MIN_TLS_RETRY: Duration = Duration::from_secs(1);
 const MAX_TLS_RETRY: Duration = Duration::from_secs(30);
 
-/// How connections between nodes are secured. The default is plaintext. Clones share one count of plaintext
-/// connections.
+/// How connections between nodes are secured. The default is plaintext without a password, which admits anyone. Clones
+/// share one count of plaintext connections.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     pub(super) tls: Option<MutualTls>,
+    pub(super) keyring: Keyring,
     plaintext: Arc<AtomicUsize>,
     warnings: Arc<Warnings>,
 }
@@ -67,6 +69,26 @@ impl Security {
         Ok(Self { tls: Some(tls), ..Self::default() })
     }
 
+    /// Talks only to nodes that prove `password`, and to [clients](crate::client) that prove it or have a certificate.
+    /// The password is never sent. Without TLS, an attacker on the network path can still read and alter the traffic.
+    #[must_use]
+    pub fn with_password(self, password: &str) -> Self {
+        self.with_keyring(Keyring::of(password))
+    }
+
+    /// Like [`with_password`](Self::with_password), while the password changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_keyring(self, keyring: Keyring) -> Self {
+        Self { keyring, ..self }
+    }
+
+    /// The passwords that are accepted.
+    #[doc(hidden)]
+    pub const fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
     /// The number of open plaintext connections with other nodes. Once it is 0 on every node, TLS can be
     /// required.
     pub fn plaintext_connections(&self) -> usize {
@@ -94,13 +116,11 @@ impl Security {
     ///
     /// See [`introduction`](super::introduction).
     pub async fn who_is_at(&self, address: &str, limit: Duration) -> io::Result<Answer> {
-        let ask = |mut stream: Stream| async move { handshake::ask(&mut stream).await };
+        let ask = |mut stream: Stream| async move { handshake::ask(&mut stream, &self.keyring).await };
         match timeout(limit, self.reach(address, ask)).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(HandshakeError::Io(error))) => Err(error),
-            Ok(Err(HandshakeError::Refused(why))) => {
-                Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
-            }
+            Ok(Err(refusal)) => Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal.to_string())),
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
@@ -144,7 +164,7 @@ impl Security {
         let probe = async || -> Result<Answer, HandshakeError> {
             let mut stream = tls.connect(connect(address).await?, address).await?;
             // In TLS 1.3, only the first answer shows that the peer has accepted this side's certificate.
-            handshake::ask(&mut stream).await
+            handshake::ask(&mut stream, &self.keyring).await
         };
         let mut backoff = Backoff::new(MIN_TLS_RETRY, MAX_TLS_RETRY);
         loop {

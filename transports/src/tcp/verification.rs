@@ -121,7 +121,7 @@ impl Shared {
         for (node, address) in members {
             let me = self.identities.me(own);
             let call = |mut stream: Stream| async move {
-                handshake::call(&mut stream, me, node, Lane::Control).await
+                handshake::call(&mut stream, me, &self.security.keyring, node, Lane::Control).await
             };
             let refused = self.security.reach(&address, call);
             let _ = timeout(self.config.handshake_timeout, refused).await;

@@ -14,7 +14,10 @@ use paxos::{
     service::{Change, Cursor, Endpoint, Error, Feed, FeedError, Handle, Position, UnavailableCause},
     typed::Service,
 };
-use paxos_transports::client::{Client, ClientConfig};
+use paxos_transports::{
+    client::{Client, ClientConfig},
+    tcp::Keyring,
+};
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
 use crate::{
@@ -126,11 +129,12 @@ pub(crate) struct Dialer<'a> {
     pub(crate) seeds: Vec<String>,
     /// The certificate to present, and the name to expect instead of a node's host.
     pub(crate) tls: Option<(&'a Certificates, Option<String>)>,
+    pub(crate) keyring: Keyring,
 }
 
 impl Dialer<'_> {
     pub(crate) fn group(&self, group: GroupId) -> Result<ClientConfig> {
-        let config = ClientConfig::new(self.cluster, group, &self.seeds);
+        let config = ClientConfig::new(self.cluster, group, &self.seeds).with_keyring(self.keyring.clone());
         match &self.tls {
             Some((own, name)) => own.secure_client(config, name.clone()).map_err(Failure::usage),
             None => Ok(config),

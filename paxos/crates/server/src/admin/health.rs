@@ -81,7 +81,10 @@ impl Verdict {
         let any = most_severe
             .or_else(|| reports.iter().find_map(|it| Some((it.node_id, it.alarms.first()?.clone()))));
         let poison = first(AlarmKind::PoisonCommand);
-        let tls_fault = first(AlarmKind::CertificateRejected).or_else(|| first(AlarmKind::HandshakeFails));
+        let link_fault =
+            [AlarmKind::CertificateRejected, AlarmKind::HandshakeFails, AlarmKind::PasswordDiffers]
+                .into_iter()
+                .find_map(&first);
         let lost = first(AlarmKind::NoMajority).map(|(_, sentence)| (Health::Down, sentence));
         let disputed = first(AlarmKind::StateDisputed).map(|_| {
             let advice = format!(
@@ -104,7 +107,7 @@ impl Verdict {
                 (Health::Down, format!("on node {node}, {alarm}"))
             }
             // A node that TLS cuts off only seems to be behind or without a leader.
-            (Some((health, text)), ..) => match tls_fault {
+            (Some((health, text)), ..) => match link_fault {
                 Some((node, alarm)) => (health, format!("{text}; on node {node}, {alarm}")),
                 None => (health, text),
             },

@@ -187,6 +187,10 @@ impl Protocol for Http {
         self.program
     }
 
+    fn password(&self) -> Option<Secret> {
+        self.password.clone()
+    }
+
     async fn send(&self, endpoint: &str, request: &Request, timeout: Duration) -> Result<Bytes, CallFailure> {
         self.fetch(
             Method::POST,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::{report::FullReport, request::Request};
-use crate::program::Program;
+use crate::{net::Secret, program::Program};
 
 /// The client side of administration over an application's own protocol. The subcommands use it, and so does a node
 /// that asks to be added or promoted. The application passes each request to [`LocalNode`](super::LocalNode).
@@ -18,6 +18,11 @@ use crate::program::Program;
 pub trait Protocol: Debug + Send + Sync {
     /// The program that speaks it.
     fn program(&self) -> Program;
+
+    /// The password with which it logs in. The subcommand `bootstrap` proves it on the nodes' peer ports.
+    fn password(&self) -> Option<Secret> {
+        None
+    }
 
     /// Returns the JSON of what [`LocalNode::execute`](super::LocalNode::execute) has returned at `endpoint`.
     async fn send(&self, endpoint: &str, request: &Request, timeout: Duration) -> Result<Bytes, CallFailure>;

@@ -4,7 +4,10 @@ use std::{io::Write, path::Path, sync::Arc, time::Duration};
 
 use axum::{body::Body, http::Method};
 use paxos::{ClusterId, GroupId, NodeId, service::Handle, typed::Service};
-use paxos_transports::client;
+use paxos_transports::{
+    client,
+    tcp::{Key, Keyring},
+};
 
 use super::{
     client::{Client, exit_status},
@@ -212,6 +215,10 @@ impl Admin {
             cluster: ClusterId::from_name(&report.cluster_id),
             seeds: members.map(|member| member.address.clone()).collect(),
             tls: self.http.certificates.as_ref().filter(|own| own.can_serve()).map(|own| (own, None)),
+            // A client of `Admin` has sent its password to these nodes already, so it also accepts one without any.
+            keyring: self.http.password.as_ref().map_or_else(Keyring::default, |password| {
+                Keyring::new(Key::from_password(&password.0), [Key::NONE], false)
+            }),
         }
     }
 

@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 use clap::Args;
 
 use crate::{
+    admin::Protocol,
     cluster::Rendezvous,
     config::MAX_INITIAL_MEMBERS,
     duration::duration,
     failure::{Exit, Failure, Result},
     net::{Certificates, check_advertised},
     platform::{Prober, System},
-    program::Program,
     terminal::{eprint_line, print_line},
 };
 
@@ -36,14 +36,19 @@ pub(crate) struct BootstrapOptions {
 
 pub(super) async fn run(
     options: &BootstrapOptions,
-    program: Program,
+    protocol: &dyn Protocol,
     certificates: Option<&Certificates>,
 ) -> Result {
     options.discover.iter().try_for_each(|seed| check_advertised("--discover", Some(seed)))?;
     let security = certificates.map(|it| it.security(options.tls_peer_name.clone(), true)).transpose();
+    let security = security.map_err(Failure::usage)?.unwrap_or_default();
+    let program = protocol.program();
     let prober = &Prober {
         platform: Arc::new(System(program.plugins)),
-        security: security.map_err(Failure::usage)?.unwrap_or_default(),
+        security: match protocol.password() {
+            Some(password) => security.with_password(&password.0),
+            None => security,
+        },
     };
     let name = &options.cluster_id;
     let mut awaited = String::from("an answer");

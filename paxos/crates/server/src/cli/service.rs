@@ -85,6 +85,10 @@ pub(super) struct ServeFlags {
     /// reaches those ports can read and change all data
     #[arg(long, env = "PROGRAM_ALLOW_UNAUTHENTICATED_ACCESS")]
     allow_unauthenticated_access: bool,
+    /// Admit nodes and remote handles that do not prove the password, as those of release 0.2.6 cannot. Anyone who
+    /// reaches --peer can then read and change all data, unless --tls-peers is require
+    #[arg(long, env = "PROGRAM_ALLOW_UNAUTHENTICATED_PEERS")]
+    allow_unauthenticated_peers: bool,
     /// The address for administration [default: --tls-http or --http, with the peer address's host instead of
     /// 0.0.0.0]
     #[arg(
@@ -259,6 +263,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         http,
         monitor_password_file,
         allow_unauthenticated_access,
+        allow_unauthenticated_peers,
         advertise_http,
         tls_listen,
         tls_http,
@@ -287,6 +292,8 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         password,
         monitor_password,
         allow_unauthenticated_access,
+        allow_unauthenticated_peers,
+        holds_rollback: false,
         certificates,
         tls_peers,
         tls_peer_name,

@@ -46,7 +46,7 @@ pub(crate) enum AdminCommand {
 impl AdminCommand {
     pub(crate) fn run(&self, protocol: Arc<dyn Protocol>, certificates: Option<&Certificates>) -> Result {
         match self {
-            Self::Bootstrap(options) => block_on(bootstrap::run(options, protocol.program(), certificates)),
+            Self::Bootstrap(options) => block_on(bootstrap::run(options, &*protocol, certificates)),
             Self::Status { watch, wide, client } => block_on(status::run(client, *watch, *wide, protocol)),
             Self::Member(action) => block_on(member::run(action, protocol)),
             Self::Snapshot(action) => block_on(leader::snapshot(action, protocol)),

@@ -13,7 +13,7 @@ use crate::introduction::{Candidate, Introduction};
 #[derive(Debug, Default)]
 pub(super) struct Census {
     pub(super) answers: Vec<(Owner, Introduction)>,
-    /// An address at which a process listens but does not answer, as a node does while it loads its data.
+    /// Describes a process that listens but gives no usable answer, as a node does while it loads its data.
     pub(super) silent: Option<String>,
 }
 
@@ -55,8 +55,8 @@ impl Census {
 
     /// The nodes 1 to `count`. The error completes "waiting for".
     pub(super) fn initial_members(&self, count: u8) -> Result<BTreeMap<u64, Candidate>, String> {
-        if let Some(address) = &self.silent {
-            return Err(format!("the node at {address}, which is starting and may hold the cluster's data"));
+        if let Some(node) = &self.silent {
+            return Err(format!("the node at {node} and may hold the cluster's data"));
         }
         if self.answers.iter().map(|(_, it)| it.groups).collect::<BTreeSet<_>>().len() > 1 {
             return Err("all nodes to have the same --groups".into());

@@ -16,7 +16,7 @@ use crate::{
     admin::{Action, PlacementChange, PlacementReport, Protocol, from_json},
     error::{ConfigError, StartError},
     introduction::{Candidate, Introduction},
-    manifest::{Manifest, end_first_start},
+    manifest::{Manifest, end_first_start, is_first_start},
     net::is_url,
     platform::Startup,
     restore::Phase,
@@ -127,6 +127,13 @@ impl Launch {
             introduction: introduction.encode(),
             ..TcpConfig::new(manifest.listen.as_deref().unwrap_or(&manifest.peer))
         }
+    }
+
+    /// Whether `--cluster` lists only this node, which has never finished a start.
+    pub(crate) fn is_sole_new_member(&self) -> bool {
+        let Self { setup, manifest, .. } = self;
+        let is_new = self.is_new || is_first_start(&setup.config.data_dir);
+        is_new && manifest.members.len() == 1 && manifest.backup.is_none() && setup.config.cluster.is_some()
     }
 
     /// Stores the manifest, if it has changed.

@@ -14,6 +14,7 @@ mod bootstrap;
 mod census;
 mod directory;
 mod discovery;
+pub(crate) mod keys;
 mod launch;
 mod membership;
 mod promotion;

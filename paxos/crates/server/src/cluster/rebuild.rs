@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::{
     discovery::{PEER_TIMEOUT, probe},
+    keys,
     setup::Setup,
 };
 use crate::{
@@ -157,7 +158,9 @@ pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
     let move_all = || {
         let mut entries = fs::read_dir(root)?.collect::<io::Result<Vec<_>>>()?;
         entries.retain(|entry| {
-            [PENDING, "lock", directory::LOST_AND_FOUND].iter().all(|name| entry.file_name() != *name)
+            [PENDING, "lock", keys::FILE, directory::LOST_AND_FOUND]
+                .iter()
+                .all(|name| entry.file_name() != *name)
         });
         entries.sort_by_key(|entry| entry.path() == manifest);
         for entry in entries {

@@ -12,7 +12,7 @@ use paxos::{
     transport::{Deliver, Inbox, InboxClosed, Incoming, Peer},
     wire::Outgoing,
 };
-use paxos_transports::TcpConfig;
+use paxos_transports::{TcpConfig, tcp::PeerPassword};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -63,7 +63,10 @@ impl Rendezvous<'_> {
                     if error.kind() == io::ErrorKind::TimedOut
                         && self.prober.platform.is_listening(&address, POLL_INTERVAL).await =>
                 {
-                    census.silent = Some(address);
+                    census.silent = Some(format!("{address}, which is starting"));
+                }
+                Err(PeerError::Io(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    census.silent = Some(format!("{address}, which cannot be used ({error})"));
                 }
                 Err(error) => problem = problem.or(Some(format!(" ({address}: {error})"))),
             }
@@ -113,7 +116,10 @@ impl Rendezvous<'_> {
                         members.into_values().take(1).map(|it| Peer { node: NodeId(1), address: it.address });
                     transport.set_peers(&first.collect::<Vec<_>>());
                     is_sent |= transport.send(NodeId(1), &permit).is_ok();
-                    on_wait("node 1 to bootstrap the cluster".into());
+                    let is_refused =
+                        self.prober.security.keyring().peer(NodeId(1)) == Some(PeerPassword::Unknown);
+                    let note = if is_refused { ", but this command lacks its password" } else { "" };
+                    on_wait(format!("node 1 to bootstrap the cluster{note}"));
                 }
                 Err(why) => on_wait(why + &problem),
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use paxos::ClusterId;
 
+use super::keys;
 use crate::{
     archive::Store,
     backup::BackupFormat,
@@ -47,6 +48,8 @@ impl Setup {
         }
         if !Manifest::path(self.program, directory).exists() {
             begin_first_start(directory)?;
+            keys::save(directory, self.prober.security.keyring())
+                .map_err(|error| StartError::DirectoryIo("write to", directory.clone(), error))?;
         }
         manifest.write(self.program, directory)
     }

@@ -48,6 +48,11 @@ pub struct Config {
     /// Lets ports that other machines can reach serve without a password or a client certificate. Otherwise the node
     /// refuses to start with such a port. A `password` is still enforced.
     pub allow_unauthenticated_access: bool,
+    /// Admits nodes and remote handles that do not prove the `password`, as those of release 0.2.6 cannot.
+    pub allow_unauthenticated_peers: bool,
+    /// Keeps admitting them if the data directory is of that release, although all members have been upgraded.
+    #[doc(hidden)]
+    pub holds_rollback: bool,
     /// This node's certificate, and the CAs to trust.
     pub certificates: Option<Certificates>,
     /// TLS between nodes. By default it is required if there are `certificates`.
@@ -76,6 +81,8 @@ impl Config {
             password: None,
             monitor_password: None,
             allow_unauthenticated_access: false,
+            allow_unauthenticated_peers: false,
+            holds_rollback: false,
             certificates: None,
             tls_peers: None,
             tls_peer_name: None,

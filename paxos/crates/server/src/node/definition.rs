@@ -6,15 +6,16 @@ use paxos::{Group, metrics::Exposition};
 
 use super::{
     application::Application,
-    directory::inspect,
+    directory::{inspect, log_path},
     layout::{Kind, Layout},
     ports::Ports,
 };
 use crate::{
-    cluster::{Setup, check_data_directory},
+    cluster::{Setup, check_data_directory, keys},
     config::{Config, Review, require_tcp},
     error::{ConfigError, MAX_GROUPS},
     failure::{Failure, Result},
+    manifest::Manifest,
     net::PeerTls,
     platform::Prober,
     program::Program,
@@ -110,13 +111,22 @@ impl Definition<()> {
 
     pub(super) fn setup(&self, layout: &Layout, config: &Config) -> Result<Setup> {
         let program = self.program;
+        let platform = config.platform(program);
+        let mut security = config.security(program)?;
+        // A plug-in has its own security.
+        if program.transport().is_none() {
+            let root = &config.node.data_dir;
+            let has_run = Manifest::path(program, root).exists()
+                || platform.has_log(&log_path(layout, root, self.is_witness)) == Some(true);
+            security = security.with_keyring(keys::load(config, has_run)?);
+        }
         Ok(Setup {
             program,
             config: config.node.clone(),
             groups: layout.groups,
             is_witness: self.is_witness,
             is_sharded: layout.is_sharded,
-            prober: Prober { platform: config.platform(program), security: config.security(program)? },
+            prober: Prober { platform, security },
             source: config.source(),
             backups: self.application.backups(),
         })

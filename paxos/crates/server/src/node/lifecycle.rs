@@ -18,7 +18,7 @@ use super::{
     directory::Claim,
     joining,
     layout::Layout,
-    monitor,
+    monitor, peer_password,
     ports::{Frontend, Port, Ports},
     renewal,
     routes::{self, Instance},
@@ -231,6 +231,7 @@ impl Node<()> {
                 sharding::create_shards(local, &**running, &setup, &manifest),
                 monitor::run(local, &**running, &setup, &data_groups),
                 renewal::run(local, &config),
+                peer_password::run(local, &**running),
                 local.log_warnings(&**running),
             );
         });

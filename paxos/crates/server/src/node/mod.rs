@@ -38,6 +38,7 @@ mod joining;
 mod layout;
 mod lifecycle;
 mod monitor;
+mod peer_password;
 mod ports;
 mod renewal;
 mod routes;

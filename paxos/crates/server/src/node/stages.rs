@@ -9,7 +9,10 @@ use paxos::{
     storage::Owner,
     typed::Service,
 };
-use paxos_transports::{client, tcp::Security};
+use paxos_transports::{
+    client,
+    tcp::{Keyring, Security},
+};
 
 use super::sharding::{self, ShardHost};
 use crate::{
@@ -107,8 +110,11 @@ pub struct Starting {
     pub seeds: Vec<String>,
     /// The operators' port: the plaintext one, if there is one.
     pub http: Option<SocketAddr>,
-    /// The TLS settings of the peer port.
+    /// The password and the TLS settings of the peer port.
     pub security: Security,
+    /// The passwords that the peer port accepts. `None` with a transport plug-in.
+    #[doc(hidden)]
+    pub keyring: Option<Keyring>,
     /// Serves handles in other processes. Use it for shards and untyped machines, and otherwise [`offer`](Self::offer).
     ///
     /// It needs [`Layout::accepts_handles`](super::Layout::accepts_handles), the built-in transport, and

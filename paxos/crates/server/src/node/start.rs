@@ -13,6 +13,7 @@ use super::{
     consensus::{self, Stores},
     directory::{Claim, inspect, log_path},
     layout::{Kind, Layout},
+    peer_password,
     ports::Bound,
     running::Running,
     stages::{Opening, Starting},
@@ -101,6 +102,10 @@ impl Start<'_> {
             launch.finish_loading()?;
         } else {
             launch.save()?;
+        }
+
+        if config.password.is_some() && launch.is_sole_new_member() {
+            peer_password::wait_for_former_peers(launch.setup.prober.security.keyring(), self.startup).await;
         }
 
         let peers = (own_protocol.is_none() && !launch.setup.is_witness).then(|| http.clone());
@@ -268,6 +273,7 @@ impl Start<'_> {
             seeds: manifest.join.iter().chain(others).cloned().collect(),
             http: self.http[0].or(self.http[1]),
             security: setup.prober.security.clone(),
+            keyring: setup.program.transport().is_none().then(|| setup.prober.security.keyring().clone()),
             config: self.config.clone(),
             setup: setup.clone(),
             manifest: manifest.clone(),

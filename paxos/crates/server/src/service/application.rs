@@ -165,11 +165,12 @@ fn check_shards(program: Program, count: u16, source: Source) -> anyhow::Result<
 }
 
 /// A node redirects its own handles, like those of any other process.
-fn dialer(Starting { config, owner, peer, .. }: &Starting) -> Dialer<'_> {
+fn dialer(Starting { config, owner, peer, security, .. }: &Starting) -> Dialer<'_> {
     let certificates = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require);
     Dialer {
         cluster: owner.cluster,
         seeds: vec![peer.clone()],
         tls: certificates.map(|own| (own, config.tls_peer_name.clone())),
+        keyring: security.keyring().clone(),
     }
 }
