@@ -61,7 +61,7 @@ restore:
   volume: {}
 
 auth:
-  # Only kvstore can run without a password.
+  # false sets --allow-unauthenticated-access: anyone who reaches the pods can read and change all data.
   enabled: true
   # By default, the chart generates a password, in a Secret that outlives the release as the volumes do.
   existingSecret: ""
@@ -104,7 +104,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Restricts the peer port, which has no authentication without TLS, to the pods of this release.
+# Restricts the peer port to the pods of this release.
 networkPolicy:
   enabled: true
   # Further sources (NetworkPolicyPeer), such as pods with remote handles.
@@ -116,8 +116,8 @@ monitoring:
   # Requires serviceMonitor.
   alerts: false
   interval: 15s
-  # A key of auth.existingSecret with a password that can only monitor. By default, Prometheus gets the administrator's.
-  # For kvstore, create the user `monitor` with it.
+  # A key of auth.existingSecret with Prometheus' password, which can only monitor. By default, the chart generates one
+  # in the Secret NAME-monitor.
   passwordKey: ""
   # The labels by which Prometheus selects both.
   labels: {}

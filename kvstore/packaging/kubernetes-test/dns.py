@@ -20,7 +20,7 @@ def is_ready(pod):
 
 
 def endpoints(service, pods):
-    """The pods behind a Service. EndpointSlices cannot be used, because they reject loopback addresses."""
+    """The pods behind a Service."""
     return [
         pod
         for pod in pods

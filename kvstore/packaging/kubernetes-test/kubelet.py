@@ -9,6 +9,8 @@ from pod_worker import PodWorker
 from waiting import spawn
 
 ZONE_LABEL = "topology.kubernetes.io/zone"
+# Not loopback addresses, on which a node would need no password.
+POD_NETWORK = ipaddress.ip_interface("10.1.255.254/16")
 
 
 class Kubelet:
@@ -16,7 +18,7 @@ class Kubelet:
         """`images` maps an image repository to the binary that is its entry point, whatever the tag."""
         self.api = api
         self.images = images
-        self.addresses = ipaddress.ip_network("127.1.0.0/16").hosts()
+        self.addresses = POD_NETWORK.network.hosts()
         self.workers = {}
         self.pods = []
         self.services = {}

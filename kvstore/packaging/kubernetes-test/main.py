@@ -10,7 +10,7 @@ from pathlib import Path
 
 from control_plane import ControlPlane
 from dns import Dns
-from kubelet import Kubelet
+from kubelet import POD_NETWORK, Kubelet
 from release import Release
 from suites import SUITES
 from waiting import spawn
@@ -55,6 +55,7 @@ def main():
     if os.getpid() != 1 or subprocess.check_output(["ip", "link", "show", "up"]):
         raise SystemExit("this test needs new network and PID namespaces: run it with .ci/helpers/kubernetes")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    subprocess.run(["ip", "address", "add", str(POD_NETWORK), "dev", "lo"], check=True)
 
     started = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="kubernetes-test-"))

@@ -1,9 +1,11 @@
 """A Helm release of the chart, as its administrator and its clients see it."""
 
 import base64
+import http.client
 import json
 import random
 import socket
+from contextlib import closing
 from pathlib import Path
 
 import dns
@@ -41,9 +43,15 @@ class Release:
 
     def install(self, values):
         self.helm("install", CHART, *WAIT, "--wait-for-jobs", *set_flags(self.values | values))
-        if secret := self.api.get("secrets", self.values.get("auth.existingSecret", self.fullname)):
-            self.password = base64.b64decode(secret["data"]["password"]).decode()
+        if self.values.get("auth.enabled", True):
+            self.password = self.secret(self.password_secret(), "password")
         self.settle()
+
+    def password_secret(self):
+        return self.values.get("auth.existingSecret", self.fullname)
+
+    def secret(self, name, key):
+        return base64.b64decode(self.api.get("secrets", name)["data"][key]).decode()
 
     def apply(self, values, *flags, succeeds=True):
         return self.helm("upgrade", CHART, "--reuse-values", *flags, *set_flags(values), succeeds=succeeds)
@@ -102,6 +110,19 @@ class Release:
         if not self.tls:
             return connection
         return self.tls.wrap_socket(connection, server_hostname=f"{self.fullname}.{dns.DOMAIN}")
+
+    def http_status(self, pod, method, path, user, password):
+        """The status of a request to the administration port of a pod."""
+        container = self.kubelet.container(pod)
+        connection = http.client.HTTPConnection(container.address, container.port("admin"), timeout=10)
+        with closing(connection):
+            connection.connect()
+            if self.tls:
+                name = f"{self.fullname}-nodes.{dns.DOMAIN}"
+                connection.sock = self.tls.wrap_socket(connection.sock, server_hostname=name)
+            login = base64.b64encode(f"{user}:{password}".encode()).decode()
+            connection.request(method, path, headers={"Authorization": f"Basic {login}"})
+            return connection.getresponse().status
 
     def client(self):
         connection = self.connect("client")

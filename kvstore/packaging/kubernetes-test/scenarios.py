@@ -1,6 +1,7 @@
 """What the test does to a release. Each scenario after `install` starts and ends with a healthy cluster."""
 
 import functools
+import json
 import re
 import shutil
 import signal
@@ -66,6 +67,59 @@ def only_sentinel_answers_without_the_password(release):
         assert "NOAUTH" in str(error), error
     else:
         raise AssertionError("GET succeeded without the password")
+
+
+def define_service_monitors(release):
+    """Stands in for the installation of the Prometheus Operator."""
+    name = "servicemonitors.monitoring.coreos.com"
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    spec = {
+        "group": "monitoring.coreos.com",
+        "scope": "Namespaced",
+        "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+    }
+    definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+    release.api.call("POST", definitions, {"metadata": {"name": name}, "spec": spec}, tolerate=[409])
+    release.kubectl("wait", "--for=condition=Established", f"crd/{name}")
+
+
+def scrape(release):
+    """Logs in to each pod as the ServiceMonitor says, which must permit nothing but monitoring. Returns the password."""
+    monitor = json.loads(release.kubectl("get", "servicemonitor", release.fullname, "--output=json"))
+    login = monitor["spec"]["endpoints"][0]["basicAuth"]
+    user, password = release.secret(**login["username"]), release.secret(**login["password"])
+    data = ("GET", "/slowlog") if release.program == "kvstore" else ("POST", f"/admin/{release.program}/backup")
+    for pod in release.pods().values():
+        assert release.http_status(pod, "GET", "/metrics", user, password) == 200
+        assert release.http_status(pod, *data, user, password) == 403
+    return password
+
+
+@under_load
+def prometheus_keeps_its_own_password(release):
+    define_service_monitors(release)
+    release.upgrade({"monitoring.serviceMonitor": True})
+    first = scrape(release)
+    release.upgrade({"monitoring.serviceMonitor": False})
+    release.helm("rollback", *WAIT)
+    release.upgrade({})
+    assert scrape(release) == first != release.password
+
+
+def change_the_password(release):
+    old, new = release.password, f"password-{release.revision()}"
+    release.kubectl("patch", "secret", release.password_secret(), "--patch", json.dumps({"stringData": {"password": new}}))
+    release.kubectl("rollout", "restart", f"statefulset/{release.fullname}")
+    release.kubectl("rollout", "status", "--timeout=3m", f"statefulset/{release.fullname}")
+    release.password = new
+    release.settle()
+
+    def statuses(password):
+        return {release.http_status(pod, "GET", "/status", "default", password) for pod in release.pods().values()}
+
+    wait_for("only the new password to work", lambda: (statuses(old), statuses(new)) == ({401}, {200}))
+    release.history.check()
 
 
 @under_load

@@ -38,6 +38,12 @@ SUITES = {
         s.install,
         s.roll_back_all_volumes_and_rescue,
     ]),
+    "passwords": Suite("kvstore", {"shutdownDelaySeconds": 0, "readinessProbe.periodSeconds": 1}, [
+        s.install,
+        s.prometheus_keeps_its_own_password,
+        s.change_the_password,
+        s.delete_the_leader_and_its_volume,
+    ]),
     "single": Suite("kvstore", {"replicas": 1, "auth.enabled": False}, [
         s.install,
         s.repair_by_rollback,
@@ -87,8 +93,14 @@ SUITES = {
     "service-tls": Suite("orders", {"replicas": 1}, [
         s.create_secrets,
         s.install,
+        s.prometheus_keeps_its_own_password,
         s.scale_to(3),
+        s.change_the_password,
         s.delete_the_leader_and_its_volume,
         s.scale_to(1),
+    ]),
+    "service-open": Suite("orders", {"auth.enabled": False}, [
+        s.install,
+        s.delete_the_leader_and_its_volume,
     ]),
 }

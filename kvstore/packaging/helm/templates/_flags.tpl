@@ -31,8 +31,6 @@
 - --{{ $tls }}{{ $client }}={{ $any }}:{{ include "kvstore.clientPort" . }}
 {{- if eq .Values.program "kvstore" }}
 - --advertise-resp={{ $host }}:6379
-{{- else if .Values.monitoring.passwordKey }}
-- {{ printf "--monitor-password-file=/secrets/auth/%s" .Values.monitoring.passwordKey | quote }}
 {{- end }}
 {{- if $tls }}
 - --tls-peers=require

@@ -25,6 +25,19 @@
 {{ .Values.auth.existingSecret | default (include "kvstore.name" .) }}
 {{- end }}
 
+{{/* The Secret with the password that can only monitor. Empty if the release needs none. */}}
+{{- define "kvstore.monitorSecret" -}}
+{{- if and .Values.auth.enabled .Values.monitoring.passwordKey -}}
+{{ .Values.auth.existingSecret }}
+{{- else if and .Values.auth.enabled .Values.monitoring.serviceMonitor -}}
+{{ include "kvstore.name" . }}-monitor
+{{- end -}}
+{{- end }}
+
+{{- define "kvstore.monitorKey" -}}
+{{ .Values.monitoring.passwordKey | default "password" }}
+{{- end }}
+
 {{- define "kvstore.envPrefix" -}}
 {{ .Values.program | upper | replace "-" "_" }}
 {{- end }}

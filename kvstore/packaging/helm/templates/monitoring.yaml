@@ -28,7 +28,7 @@ spec:
       {{- if .Values.auth.enabled }}
       basicAuth:
         username: {name: {{ include "kvstore.name" . }}-metrics, key: username}
-        password: {name: {{ include "kvstore.passwordSecret" . | quote }}, key: {{ .Values.monitoring.passwordKey | default .Values.auth.key | quote }}}
+        password: {name: {{ include "kvstore.monitorSecret" . | quote }}, key: {{ include "kvstore.monitorKey" . | quote }}}
 ---
 # A ServiceMonitor accepts the user name only from a Secret.
 apiVersion: v1
@@ -39,7 +39,7 @@ metadata:
   labels:
     {{- include "kvstore.labels" . | nindent 4 }}
 data:
-  username: {{ empty .Values.monitoring.passwordKey | ternary "default" "monitor" | b64enc }}
+  username: {{ b64enc "monitor" }}
       {{- end }}
 {{- end }}
 {{- if .Values.monitoring.alerts }}

@@ -1,4 +1,5 @@
 {{- $scheme := empty .Values.tls.existingSecret | ternary "HTTP" "HTTPS" -}}
+{{- $monitor := include "kvstore.monitorSecret" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -69,6 +70,13 @@ spec:
             - name: {{ include "kvstore.envPrefix" . }}_ENDPOINTS
               value: {{ include "kvstore.endpoint" (list . "$(POD_NAME)") }}
             {{- include "kvstore.credentialEnv" . | trim | nindent 12 }}
+            {{- /* An older image ignores a variable that it does not know, but would not start with such a flag. */}}
+            {{- if not .Values.auth.enabled }}
+            - {name: {{ include "kvstore.envPrefix" . }}_ALLOW_UNAUTHENTICATED_ACCESS, value: "true"}
+            {{- end }}
+            {{- if $monitor }}
+            - {name: {{ include "kvstore.envPrefix" . }}_MONITOR_PASSWORD_FILE, value: /secrets/monitor/{{ include "kvstore.monitorKey" . }}}
+            {{- end }}
             {{- with .Values.archive.url }}
             - {name: {{ include "kvstore.envPrefix" $ }}_ARCHIVE, value: {{ quote . }}}
             {{- end }}
@@ -104,6 +112,9 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             {{- include "kvstore.credentialMounts" . | trim | nindent 12 }}
+            {{- if $monitor }}
+            - {name: monitor-password, mountPath: /secrets/monitor, readOnly: true}
+            {{- end }}
             {{- if .Values.archive.keySecret }}
             - {name: archive-key, mountPath: /archive-key, readOnly: true}
             {{- end }}
@@ -115,6 +126,10 @@ spec:
         # For temporary files, such as SQLite's.
         - {name: tmp, emptyDir: {}}
         {{- include "kvstore.credentialVolumes" . | trim | nindent 8 }}
+        {{- with $monitor }}
+        - name: monitor-password
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
         {{- with .Values.archive.keySecret }}
         - name: archive-key
           secret: {secretName: {{ quote . }}}

@@ -4,9 +4,6 @@
 {{- fail (printf "the name %s must start with a letter and have at most 47 letters, digits and hyphens: set fullnameOverride" $name) }}
 {{- end }}
 {{- if ne .Values.program "kvstore" }}
-{{- if not .Values.auth.enabled }}
-{{- fail "auth.enabled must be true: only kvstore can run without a password" }}
-{{- end }}
 {{- if .Values.sentinel.enabled }}
 {{- fail "sentinel.enabled requires program=kvstore" }}
 {{- end }}
@@ -24,4 +21,13 @@
 {{- end }}
 {{- if and .Values.monitoring.passwordKey (not .Values.auth.existingSecret) }}
 {{- fail "monitoring.passwordKey requires auth.existingSecret" }}
+{{- end }}
+{{- if eq .Values.monitoring.passwordKey .Values.auth.key }}
+{{- fail "monitoring.passwordKey must differ from auth.key, which is the administrator's password" }}
+{{- end }}
+{{- /* A tool that cannot look up Secrets would generate another monitoring password each time, or apply none. */}}
+{{- if and (include "kvstore.monitorSecret" .) .Values.auth.existingSecret (not .Values.monitoring.passwordKey) }}
+{{- if not (lookup "v1" "Secret" .Release.Namespace .Values.auth.existingSecret) }}
+{{- fail (printf "cannot see the Secret %s: create it first. With a tool that only renders the chart, add a password for Prometheus to it, and set monitoring.passwordKey" .Values.auth.existingSecret) }}
+{{- end }}
 {{- end }}
