@@ -16,7 +16,8 @@ COPY --from=build --chown=1000:1000 /data /data
 USER 1000:1000
 VOLUME /data
 EXPOSE 6379 7101 7201
-# Defaults only: unlike KVSTORE_RESP and the like, these do not override a configuration file.
+# Defaults only: unlike KVSTORE_RESP and the like, these do not override a configuration file. They are not loopback
+# addresses, so the node needs a password.
 ENV KVSTORE_DEFAULT_DATA_DIR=/data KVSTORE_DEFAULT_RESP=0.0.0.0:6379 KVSTORE_DEFAULT_HTTP=0.0.0.0:7201
 ENTRYPOINT ["/kvstore"]
 CMD ["serve"]
