@@ -1,6 +1,6 @@
 //! The flags that `kvstore` adds to `serve`.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::{
     Args, Command,
@@ -9,12 +9,13 @@ use clap::{
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos::plugins::Plugins;
 use paxos_server::{
-    NodeConfig, Server,
+    Failure, NodeConfig, Server,
     cli::{duration, listener, show_only},
 };
 
 use super::credentials::{TlsOptions, read_password};
 use crate::{
+    net::Secret,
     node::{self, Config, Serving, ValueStorage},
     program::Result,
     settings::{
@@ -86,6 +87,10 @@ pub(super) struct ServeOptions {
     clients: ClientHandlingOptions,
     #[command(flatten, next_help_heading = "Clients")]
     server: Options,
+    /// A file whose first line is a password that gives access only to the web page, the status, INFO and /metrics,
+    /// with any user name
+    #[arg(long, env = "KVSTORE_MONITOR_PASSWORD_FILE", value_name = "FILE", help_heading = "Access")]
+    monitor_password_file: Option<PathBuf>,
     /// Serve other machines without a password or a client certificate, and turn protected mode off. Anyone who
     /// reaches such a port can read and change all data. A password that is set is still enforced
     #[arg(long, env = "KVSTORE_ALLOW_UNAUTHENTICATED_ACCESS", help_heading = "Access")]
@@ -181,6 +186,9 @@ impl ServeOptions {
     pub(super) fn node_config(&self, node: NodeConfig, plugins: Plugins) -> Result<Config> {
         let Self { advertise, replication, storage, clients, mut server, .. } = self.clone();
         server.access.password = read_password(server.access.password_file.as_deref())?;
+        let monitor_password = self.monitor_password_file.as_deref().map(Secret::from_file).transpose();
+        let monitor_password =
+            monitor_password.map_err(|error| Failure::usage(format!("--monitor-password-file {error}")))?;
         if server.room.max_memory == AUTO_MAX_MEMORY {
             server.room.max_memory = 0;
         }
@@ -196,6 +204,7 @@ impl ServeOptions {
             sentinel_without_password: clients.sentinel_without_password,
             allow_unauthenticated_access: self.allow_unauthenticated_access,
             allow_unauthenticated_peers: self.allow_unauthenticated_peers,
+            monitor_password,
             tls: self.tls.config(),
             advertise_resp: advertise.resp,
             advertise_tls_resp: advertise.tls_resp,

@@ -13,7 +13,7 @@ use paxos_server::{
 
 use super::{ValueStorage, error::Cause};
 use crate::{
-    net::{self, PeerTls, TlsConfig, is_wildcard},
+    net::{self, PeerTls, Secret, TlsConfig, is_wildcard},
     platform::{Platform, System},
     program,
     program::Result,
@@ -77,6 +77,8 @@ pub struct Config {
     pub allow_unauthenticated_access: bool,
     /// Admits nodes that do not prove the password, as those of release 0.2.6 cannot.
     pub allow_unauthenticated_peers: bool,
+    /// A second password, which gives access only to the web page, the status, `INFO` and the metrics.
+    pub monitor_password: Option<Secret>,
     /// The TLS listeners, and TLS between nodes.
     pub tls: TlsConfig,
     /// The address at which other nodes reach `peer`, if it differs.
@@ -171,6 +173,7 @@ impl Config {
             sentinel_without_password: false,
             allow_unauthenticated_access: false,
             allow_unauthenticated_peers: false,
+            monitor_password: None,
             tls: TlsConfig::default(),
             advertise_peer: node.advertise_peer,
             advertise_resp: None,
@@ -233,6 +236,7 @@ impl Config {
         config.tls_http.clone_from(&self.tls.http);
         config.advertise_http.clone_from(&self.advertise_http);
         config.password = Some(self.server.access.password.clone()).filter(|password| !password.0.is_empty());
+        config.monitor_password.clone_from(&self.monitor_password);
         config.allow_unauthenticated_access = self.allow_unauthenticated_access;
         config.allow_unauthenticated_peers = self.allow_unauthenticated_peers;
         config.holds_rollback = self.server.upgrade.hold_level;
