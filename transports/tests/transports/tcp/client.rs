@@ -392,3 +392,28 @@ mod tls {
         }
     }
 }
+
+#[tokio::test]
+async fn a_client_and_a_node_talk_only_if_they_have_the_same_password() {
+    for (of_node, of_client, refusal) in [
+        (Some("secret"), Some("secret"), None),
+        (Some("secret"), None, Some("this node has a password")),
+        (Some("secret"), Some("guess"), Some("it has another password")),
+        (None, Some("secret"), Some("it has another password")),
+    ] {
+        let security = of_node.map_or_else(Security::default, |it| Security::default().with_password(it));
+        let node = Replica::alone(security, ServerConfig::default()).await;
+        let mut config = of_client.into_iter().fold(seeded(&node.address), ClientConfig::with_password);
+        let Some(refusal) = refusal else {
+            assert_eq!(count(&CounterClient::connect(config).await.unwrap()).await, 0);
+            continue;
+        };
+        // A slow machine may not get the refusal within the first deadlines.
+        config.options.deadline = Duration::from_millis(100);
+        while !Client::connect(config.clone()).await.unwrap_err().to_string().contains(refusal) {
+            config.options.deadline *= 2;
+            assert!(config.options.deadline < TIMEOUT, "the client never reports: {refusal}");
+        }
+        assert_eq!(node.server.connections(), 0);
+    }
+}

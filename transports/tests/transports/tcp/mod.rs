@@ -2,6 +2,7 @@
 
 mod client;
 mod duplicates;
+mod password;
 #[cfg(feature = "tls")]
 mod tls;
 #[cfg(feature = "tls")]
