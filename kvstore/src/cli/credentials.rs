@@ -41,7 +41,7 @@ impl LoginOptions {
 
 /// The TLS flags of `serve`.
 #[derive(Clone, Debug, Default, Args)]
-pub struct TlsOptions {
+pub(super) struct TlsOptions {
     /// The TLS listener for Redis clients, in addition to --resp or instead of it (--resp off)
     #[arg(id = "tls-resp", long, env = "KVSTORE_TLS_RESP", value_name = "HOST:PORT")]
     pub resp: Option<String>,
@@ -52,25 +52,20 @@ pub struct TlsOptions {
     #[arg(id = "tls-client-auth", long, env = "KVSTORE_TLS_CLIENT_AUTH")]
     pub client_auth: bool,
     /// Mutual TLS between nodes, with certificates issued by --tls-ca. To enable it in a running cluster,
-    /// restart each node with prefer, then each node with require
-    #[arg(
-        id = "tls-peers",
-        long,
-        env = "KVSTORE_TLS_PEERS",
-        value_name = "MODE",
-        value_enum,
-        default_value_t
-    )]
-    pub peers: PeerTls,
+    /// restart each node with prefer, then each node with require [default: require if there are certificates]
+    #[arg(id = "tls-peers", long, env = "KVSTORE_TLS_PEERS", value_name = "MODE", value_enum)]
+    pub peers: Option<PeerTls>,
     /// A name that every node's certificate must be valid for, so that other certificates from --tls-ca
-    /// cannot act as nodes [default: check the host name on outgoing connections only]
+    /// cannot act as nodes [default: kvstore-node]
     #[arg(id = "tls-peer-name", long, env = "KVSTORE_TLS_PEER_NAME", value_name = "NAME")]
     pub peer_name: Option<String>,
 }
 
 impl TlsOptions {
-    pub(crate) fn config(&self) -> TlsConfig {
+    pub(super) fn config(&self) -> TlsConfig {
         let Self { resp, http, client_auth, peers, peer_name } = self.clone();
+        let peers =
+            peers.unwrap_or(if net::certificates().is_some() { PeerTls::Require } else { PeerTls::Off });
         TlsConfig { resp, http, client_auth, peers, peer_name }
     }
 }

@@ -32,11 +32,11 @@ use crate::{
     program::{Result, with_plugins},
 };
 
-const ENDPOINTS_HELP: &str = "The Redis addresses of one or more nodes: host:port, redis://user:password@host:port, \
-    or rediss://host:port for TLS (with --tls-ca)";
+const ENDPOINTS_HELP: &str = "The Redis addresses of one or more nodes: host:port, which uses TLS if --tls-ca is set, \
+    redis://user:password@host:port for plaintext, or rediss://host:port for TLS";
 
 const TLS_CLIENTS: &str = "  redis-cli --tls --cacert DIR/ca.crt -h HOST -p PORT
-  kvstore get KEY --endpoints rediss://HOST:PORT --tls-ca DIR/ca.crt
+  kvstore get KEY --endpoints HOST:PORT --tls-ca DIR/ca.crt
 With --tls-client-auth, clients also need client.crt and client.key.";
 
 /// Follows the standard examples in the help.
@@ -151,31 +151,12 @@ impl CommandLine for KvStore {
             .then_some("that port would bypass --tls-client-auth")
     }
 
-    /// Warns about settings that appear to secure the node but do not.
-    fn warnings(&self, settings: &Settings) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let resp = settings.value("resp");
-        if settings.is_set("tls-client-auth")
-            && resp.is_none_or(|resp| !resp.is_empty() && !resp.eq_ignore_ascii_case("off"))
-        {
-            let warning =
-                "the plaintext port accepts clients without a certificate; close it with --resp off";
-            warnings.push(warning.into());
-        }
-        warnings
-    }
-
     fn recognize(&self, file: &Path, contents: &[u8]) -> Option<String> {
         let format = redis_conf::Format::of(contents)?;
         Some(format!(
             "this is {format}, not TOML; convert it with: kvstore config convert {}",
             file.display()
         ))
-    }
-
-    /// A new cluster rejects remote clients until it has a password.
-    fn recommended(&self) -> &[&str] {
-        &["protected-mode"]
     }
 
     fn log_in(
@@ -189,6 +170,9 @@ impl CommandLine for KvStore {
     }
 
     fn run(&mut self, matches: &ArgMatches) -> Option<Result> {
+        if matches.subcommand_name() != Some("serve") {
+            net::use_tls_by_default();
+        }
         match matches.subcommand()? {
             (name, _) if Action::has_subcommand(name) => {
                 Some(parse(matches).and_then(|action| run(action, self.0)))
@@ -210,7 +194,12 @@ impl CommandLine for KvStore {
         node: NodeConfig,
         flags: &ArgMatches,
     ) -> Result<(Server<Arc<Serving>>, paxos_server::Config)> {
-        Ok(serve::server(parse::<ServeOptions>(flags)?.node_config(node, self.0)?, flags.get_flag("witness")))
+        let options: ServeOptions = parse(flags)?;
+        let (server, mut settings) =
+            serve::server(options.node_config(node, self.0)?, flags.get_flag("witness"));
+        // The server distinguishes a default from the operator's choice.
+        settings.tls_peers = options.tls.peers;
+        Ok((server, settings))
     }
 
     fn demo(&self, flags: &ArgMatches) -> Result<Box<dyn Demo>> {

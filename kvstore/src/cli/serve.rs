@@ -69,8 +69,9 @@ pub(super) fn finish(serve: Command) -> Command {
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct ServeOptions {
-    /// The listener for Redis clients; off: only --tls-resp
+    /// The listener for Redis clients; off: only --tls-resp, which is the default with --tls-client-auth
     #[arg(long, env = "KVSTORE_RESP", value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
+    #[arg(default_value_if("tls-client-auth", "true", "off"))]
     resp: String,
     /// The listener for the web page, /metrics, /status, /livez, /readyz and /trafficz; off: only --tls-http
     #[arg(long, env = "KVSTORE_HTTP", value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
@@ -82,7 +83,7 @@ pub(super) struct ServeOptions {
     #[command(flatten, next_help_heading = "Storage")]
     storage: ValueOptions,
     #[command(flatten, next_help_heading = "TLS")]
-    tls: TlsOptions,
+    pub(super) tls: TlsOptions,
     #[command(flatten, next_help_heading = "Clients")]
     clients: ClientHandlingOptions,
     #[command(flatten, next_help_heading = "Clients")]

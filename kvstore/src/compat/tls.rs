@@ -4,12 +4,10 @@ use clap::Args;
 pub use paxos_server::net::ListenerKind as Door;
 use paxos_transports::tcp::Security;
 
-pub use crate::{
-    cli::credentials::TlsOptions,
-    net::{
-        Certificates, PeerTls as Peers, address::TLS_SCHEME as SCHEME, node_tls::NodeTls,
-        tls::certificates as own,
-    },
+use crate::net::TlsConfig;
+pub use crate::net::{
+    Certificates, PeerTls as Peers, address::TLS_SCHEME as SCHEME, node_tls::NodeTls,
+    tls::certificates as own,
 };
 
 pub type Doors = crate::net::Listeners;
@@ -47,11 +45,41 @@ pub struct CertificateOptions {
     pub authorities: Option<PathBuf>,
 }
 
+/// The TLS flags of `serve`.
+#[derive(Clone, Debug, Default, Args)]
+pub struct TlsOptions {
+    /// The TLS listener for Redis clients, in addition to --resp or instead of it (--resp off)
+    #[arg(id = "tls-resp", long, env = "KVSTORE_TLS_RESP", value_name = "HOST:PORT")]
+    pub resp: Option<String>,
+    /// The HTTPS listener, in addition to --http or instead of it (--http off)
+    #[arg(id = "tls-http", long, env = "KVSTORE_TLS_HTTP", value_name = "HOST:PORT")]
+    pub http: Option<String>,
+    /// Require clients of --tls-resp to present a certificate issued by --tls-ca
+    #[arg(id = "tls-client-auth", long, env = "KVSTORE_TLS_CLIENT_AUTH")]
+    pub client_auth: bool,
+    /// Mutual TLS between nodes, with certificates issued by --tls-ca. To enable it in a running cluster,
+    /// restart each node with prefer, then each node with require
+    #[arg(
+        id = "tls-peers",
+        long,
+        env = "KVSTORE_TLS_PEERS",
+        value_name = "MODE",
+        value_enum,
+        default_value_t
+    )]
+    pub peers: Peers,
+    /// A name that every node's certificate must be valid for, so that other certificates from --tls-ca
+    /// cannot act as nodes [default: check the host name on outgoing connections only]
+    #[arg(id = "tls-peer-name", long, env = "KVSTORE_TLS_PEER_NAME", value_name = "NAME")]
+    pub peer_name: Option<String>,
+}
+
 #[doc(hidden)]
 impl TlsOptions {
     #[deprecated = "set `node::Config::tls`"]
     pub fn security(&self) -> Result<Security, String> {
-        self.config().security().map_err(|error| error.to_string())
+        let Self { resp, http, client_auth, peers, peer_name } = self.clone();
+        TlsConfig { resp, http, client_auth, peers, peer_name }.security().map_err(|error| error.to_string())
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) enum RequestError {
     #[error(
         "DENIED this node runs in protected mode and the default user has no password, so only local clients are \
          accepted. Set a password from the node's own machine (ACL SETUSER default '>secret'), or start the nodes \
-         without --protected-mode"
+         with --allow-unauthenticated-access and without --protected-mode"
     )]
     ProtectedMode,
     #[error("EXECABORT Transaction discarded because {0}")]

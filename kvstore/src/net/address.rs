@@ -1,6 +1,6 @@
 //! Addresses: `host:port`, optionally as a URL such as `rediss://user:password@host:port`.
 
-use super::login::split_login;
+use super::{login::split_login, tls};
 
 /// The URL scheme of a server that speaks TLS.
 pub const TLS_SCHEME: &str = "rediss://";
@@ -20,7 +20,8 @@ pub fn redact(address: &str) -> String {
 /// Rewrites the address of a server outside the cluster so that it never receives this process's default
 /// login. A login in the address itself is kept.
 pub fn without_default_login(address: &str) -> String {
-    let (scheme, authority) = address.split_once("://").unwrap_or(("redis", address));
+    let default = if tls::is_default() { "rediss" } else { "redis" };
+    let (scheme, authority) = address.split_once("://").unwrap_or((default, address));
     if authority.contains('@') { address.to_owned() } else { format!("{scheme}://:@{authority}") }
 }
 

@@ -150,6 +150,14 @@ impl HandshakeRefused {
     }
 }
 
+fn explain_implied_tls(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::InvalidData {
+        return error;
+    }
+    let advice = "with --tls-ca, host:port means TLS, and redis://host:port plaintext";
+    io::Error::new(error.kind(), format!("{error} ({advice})"))
+}
+
 /// A connection to one server.
 #[derive(Debug)]
 pub struct Client {
@@ -233,7 +241,8 @@ struct Connection<S>(FramedRead<S, ReplyDecoder>);
 impl Connection<Stream> {
     async fn open(address: &str, login: Option<&Login>) -> io::Result<Self> {
         let (url, login_in_url) = split_login(address).map_err(io::Error::other)?;
-        let tls_address = url.strip_prefix(TLS_SCHEME);
+        let is_implied = !url.contains("://") && tls::is_default();
+        let tls_address = url.strip_prefix(TLS_SCHEME).or(is_implied.then_some(&url));
         let address = tls_address.or(url.strip_prefix("redis://")).unwrap_or(&url).trim_end_matches('/');
         if address.contains("://") {
             let advice = "write host:port or redis://host:port, or rediss://host:port for TLS";
@@ -244,7 +253,9 @@ impl Connection<Stream> {
         let stream = match (tls_address, tls::certificates()) {
             (None, _) => socket.into(),
             (Some(_), Some(certificates)) => {
-                certificates.connect(socket, host(address)).await.map_err(HandshakeRefused::detect)?
+                let connected =
+                    certificates.connect(socket, host(address)).await.map_err(HandshakeRefused::detect);
+                connected.map_err(|error| if is_implied { explain_implied_tls(error) } else { error })?
             }
             (Some(_), None) => return Err(io::Error::other("TLS needs --tls-ca FILE, the CAs to trust")),
         };

@@ -23,7 +23,7 @@ pub(crate) use self::{
     error_code::TOO_MANY_CLIENTS,
     login::split_login,
     node_tls::NodeTls,
-    tls::{certificates, has_ca},
+    tls::{certificates, has_ca, use_tls_by_default},
 };
 pub use self::{
     client::{Client, ClientError},

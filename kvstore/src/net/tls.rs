@@ -1,11 +1,15 @@
 //! The process's certificates, and what a node uses them for.
 
-use std::sync::OnceLock;
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use paxos_server::{CertificateError, Certificates, PeerTls};
 use paxos_transports::tcp::Security;
 
 static CERTIFICATES: OnceLock<Certificates> = OnceLock::new();
+static IS_DEFAULT: AtomicBool = AtomicBool::new(false);
 
 /// Sets the certificates for all TLS connections of this process. Only the first call has an effect.
 pub fn install_certificates(certificates: Certificates) {
@@ -15,6 +19,17 @@ pub fn install_certificates(certificates: Certificates) {
 /// The certificates of this process, if any are installed.
 pub fn certificates() -> Option<&'static Certificates> {
     CERTIFICATES.get()
+}
+
+/// Makes `host:port` mean TLS if this process has certificates. That is for subcommands: a node calls the plaintext ports of
+/// other nodes by such addresses.
+pub(crate) fn use_tls_by_default() {
+    IS_DEFAULT.store(certificates().is_some(), Relaxed);
+}
+
+/// Whether an address without a scheme means TLS.
+pub(super) fn is_default() -> bool {
+    IS_DEFAULT.load(Relaxed)
 }
 
 /// Whether this process can verify client certificates.
@@ -30,11 +45,12 @@ pub struct TlsConfig {
     pub resp: Option<String>,
     /// The HTTPS listener, as `host:port`.
     pub http: Option<String>,
-    /// Whether Redis clients must present a certificate from a trusted CA.
+    /// Whether Redis clients must present a certificate from a trusted CA. Clients of the plaintext
+    /// [listener](crate::node::Config::resp) present none, so set that to `None`.
     pub client_auth: bool,
     /// Whether nodes use mutual TLS with each other.
     pub peers: PeerTls,
-    /// A name that every node's certificate must be valid for.
+    /// A name that every node's certificate must be valid for. The default is `kvstore-node`.
     pub peer_name: Option<String>,
 }
 
@@ -56,17 +72,24 @@ pub enum TlsConfigError {
 }
 
 impl TlsConfig {
-    /// Validates the settings against the installed certificates, and returns the security settings for the
-    /// peer transport.
-    pub(crate) fn security(&self) -> Result<Security, TlsConfigError> {
+    /// Validates the settings for clients against the installed certificates.
+    pub(crate) fn check_listeners(&self) -> Result<(), TlsConfigError> {
         for (flag, listener) in [("--tls-resp", &self.resp), ("--tls-http", &self.http)] {
             if listener.is_some() && !certificates().is_some_and(Certificates::can_serve) {
                 return Err(TlsConfigError::NoCertificate(flag));
             }
         }
+        match self.client_auth {
+            true if !has_ca() => Err(TlsConfigError::ClientAuthWithoutCa),
+            true if self.resp.is_none() => Err(TlsConfigError::ClientAuthWithoutListener),
+            _ => Ok(()),
+        }
+    }
+
+    /// Validates all settings, and returns those of the peer transport.
+    pub(crate) fn security(&self) -> Result<Security, TlsConfigError> {
+        self.check_listeners()?;
         match (self.peers, certificates()) {
-            _ if self.client_auth && !has_ca() => Err(TlsConfigError::ClientAuthWithoutCa),
-            _ if self.client_auth && self.resp.is_none() => Err(TlsConfigError::ClientAuthWithoutListener),
             (PeerTls::Off, _) if self.peer_name.is_some() => Err(TlsConfigError::PeerNameWithoutTls),
             (PeerTls::Off, _) => Ok(Security::default()),
             (_, None) => Err(TlsConfigError::NoCertificate("--tls-peers")),

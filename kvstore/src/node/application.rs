@@ -13,14 +13,14 @@ use paxos_server::{
 use super::{
     config::Config,
     error::Cause,
-    listeners::Bound,
+    listeners::{Addresses, Bound},
     open_files, restore,
     serving::Serving,
     values::{self, Machines},
 };
 use crate::{
     admin::{backup::Backups, protocol::Resp},
-    net::TLS_SCHEME,
+    net::{PeerTls, TLS_SCHEME},
     program::Result,
     server::{self, http::Operators},
     values::ValueDirectory,
@@ -51,6 +51,7 @@ impl Application for Store {
         layout.groups = self.config.groups;
         layout.is_sharded = self.config.sharded;
         layout.log = "";
+        layout.records_peer_tls = true;
         layout.state = ValueDirectory::built_in_stores().collect();
         layout.peer_connections = open_files::peer_connections(&self.config);
         layout
@@ -72,12 +73,17 @@ impl Application for Store {
         let config = &self.config;
         let mut ports = Exposure::default();
         let access = &config.server.access;
-        ports.has_password = access.protected_mode || !access.password.0.is_empty();
+        ports.has_password = !access.password.0.is_empty();
+        ports.has_protected_mode = access.protected_mode;
         ports.checks_http_logins = true;
         ports.add("--resp", config.resp.as_ref());
         ports.add("--sentinel", config.sentinel.as_ref());
         let advertised = config.advertise_tls_resp.as_ref().or(config.advertise_resp.as_ref());
         ports.add_tls("--tls-resp", config.tls.resp.as_ref(), advertised);
+        ports.guard("--resp", false);
+        ports.guard("--tls-resp", config.tls.client_auth);
+        // The Sentinel port speaks TLS only if Redis clients have no plaintext port.
+        ports.guard("--sentinel", config.tls.client_auth && config.resp.is_none());
         ports
     }
 
@@ -92,8 +98,12 @@ impl Application for Store {
     }
 
     fn endpoint(&self, peer: &str) -> Option<String> {
-        let scheme = if self.config.resp.is_none() { TLS_SCHEME } else { "" };
-        Some(format!("{scheme}{}", self.bound.addresses(&self.config, peer, None).resp))
+        let config = &self.config;
+        let Addresses { resp, tls_resp, .. } = self.bound.addresses(config, peer, None);
+        // Callers send the password. Only `require` shows that all of them have certificates.
+        let prefers_tls = config.tls.peers == PeerTls::Require && !config.server.access.password.0.is_empty();
+        let tls = tls_resp.filter(|_| config.resp.is_none() || prefers_tls);
+        Some(tls.map_or(resp, |address| format!("{TLS_SCHEME}{address}")))
     }
 
     /// Applies a change of `--value-cache` first.
@@ -122,7 +132,8 @@ impl Application for Store {
     }
 
     async fn start(self: Box<Self>, starting: &Starting) -> Result<(Arc<Serving>, Arc<dyn Running>)> {
-        let Self { config, bound, machines } = *self;
+        let Self { mut config, bound, machines } = *self;
+        config.server.access.protected_mode = config.runs_in_protected_mode();
         let machines = machines.ok_or(Failure::error("the state machines are not open"))?;
         let addresses = bound.addresses(&config, &starting.peer, starting.http);
         let serving = Serving::start(config, addresses, machines, starting).await?;

@@ -252,8 +252,15 @@ impl Config {
         self.check_addresses()?;
         self.check_ranges()?;
         self.value_engine()?;
-        self.tls.security().map_err(Cause::Tls)?;
+        self.tls.check_listeners().map_err(Cause::Tls)?;
         self.check_listeners()
+    }
+
+    /// Protected mode cannot tell which clients have presented a certificate, so it is not implied if only that admits them.
+    pub(super) fn runs_in_protected_mode(&self) -> bool {
+        let access = &self.server.access;
+        let relies_on_certificates = self.tls.client_auth && access.password.0.is_empty();
+        access.protected_mode || !(self.allow_unauthenticated_access || relies_on_certificates)
     }
 
     /// The engine that the node is to use; `None` without `--value-cache`.
@@ -290,25 +297,15 @@ impl Config {
     pub(super) fn warnings(&self) -> Vec<String> {
         let certificate = net::certificates().filter(|certificates| certificates.can_serve());
         let serves_tls = self.tls.resp.is_some() || self.tls.http.is_some() || self.tls.peers != PeerTls::Off;
-        let is_in_memory = !self.storage.is_durable();
-        let ignored = [
-            (
-                certificate.is_some() && !serves_tls,
-                "--tls-cert is ignored and all ports are plaintext; set --tls-resp, --tls-http or --tls-peers",
-            ),
-            (
-                is_in_memory && self.server.room.min_free_disk.is_some(),
-                "--min-free-disk is ignored with --storage memory",
-            ),
-        ];
-        let ignored = ignored.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned());
+        let ignored = (!self.storage.is_durable() && self.server.room.min_free_disk.is_some())
+            .then(|| "--min-free-disk is ignored with --storage memory".to_owned());
         let defect = certificate.filter(|_| serves_tls).and_then(|it| it.check_for_server(self.host()).err());
         let defect = defect.map(|defect| {
             format!(
                 "other nodes, the kvstore command and many clients will reject this certificate: {defect}"
             )
         });
-        ignored.chain(defect).collect()
+        ignored.into_iter().chain(defect).collect()
     }
 
     /// The host that this node's certificate should name.
@@ -362,5 +359,30 @@ impl Config {
             )));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protected_mode_is_implied_unless_the_opt_out_or_only_certificates_admit_other_machines() {
+        for (given, expected) in [
+            ("", true),
+            ("password", true),
+            ("opt-out", false),
+            ("opt-out protected-mode", true),
+            ("client-auth", false),
+            ("client-auth password", true),
+            ("client-auth protected-mode", true),
+        ] {
+            let mut config = Config::new(1, "data");
+            config.allow_unauthenticated_access = given.contains("opt-out");
+            config.tls.client_auth = given.contains("client-auth");
+            config.server.access.protected_mode = given.contains("protected-mode");
+            config.server.access.password.0 = if given.contains("password") { "secret" } else { "" }.into();
+            assert_eq!(config.runs_in_protected_mode(), expected, "{given}");
+        }
     }
 }

@@ -65,7 +65,8 @@ pub struct AccessOptions {
     /// The password in that file.
     #[arg(skip)]
     pub password: Secret,
-    /// Reject remote clients while the default user can read, write or administer without a password
+    /// Reject remote clients while the default user can read, write or administer without a password. That is
+    /// the default; the flag lets the ports for clients and HTTP open to other machines without --password-file
     #[arg(long, env = "KVSTORE_PROTECTED_MODE", help_heading = "Access")]
     pub protected_mode: bool,
 }

@@ -470,7 +470,7 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
             ("--http", "127.0.0.1:0".to_owned()),
             ("--data-dir", data.display().to_string()),
         ];
-        let mut command = kvstore(&["serve", "--route", "redirect"]);
+        let mut command = kvstore(&["serve", "--route", "redirect", "--allow-unauthenticated-access"]);
         command.args(flags.iter().flat_map(|(flag, value)| [*flag, value]));
         nodes.start(node + 1, &mut command);
     }
@@ -499,7 +499,7 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
 fn a_wildcard_address_is_never_advertised() {
     for (flags, advice) in [
         (&["--join", "127.0.0.1:1", "--peer", "0.0.0.0:7101"][..], "--advertise-peer host:port"),
-        (&["--cluster", "1=0.0.0.0:1,2=127.0.0.1:2"], "name the host"),
+        (&["--cluster", "1=0.0.0.0:1,2=127.0.0.1:2", "--allow-unauthenticated-access"], "name the host"),
         (&["--cluster", "1=127.0.0.1:1", "--advertise-resp", "[::]:1"], "name one host"),
         (&["--cluster", "1=127.0.0.1:1", "--advertise-http", "db1"], "write host:port"),
     ] {

@@ -86,11 +86,25 @@ fn free_address() -> String {
 #[test]
 fn one_self_signed_certificate_serves_all_nodes_and_its_expiry_is_watched() {
     let Some(files) = Files::new() else { return };
-    let cluster = files.start(2, "ca", &["--tls-peers=require"]);
+    let cluster = files.start(2, "ca", &[&format!("--tls-peer-name={HOST}")]);
     let warning = "the CA certificate in --tls-ca expires in 19 days";
     assert!(cluster.status(1).unwrap()["alarms"].to_string().contains(warning));
     eventually("the warning is logged", || cluster.log(1).contains(warning).then_some(()).ok_or("not yet"));
     assert!(http::metrics(cluster.http[0]).unwrap().contains("\nkvstore_tls_ca_expiry_seconds "));
+}
+
+#[test]
+fn a_certificate_without_the_name_of_the_nodes_is_refused_with_the_steps_to_take() {
+    let Some(files) = Files::new() else { return };
+    let cluster = Cluster::new(1, &[]);
+    for mode in [None, Some("--tls-peers=prefer"), Some("--tls-peers=require")] {
+        let output =
+            kvstore(&[]).args(cluster.arguments(1)).args(files.flags("ca")).args(mode).output().unwrap();
+        let error = text(&output);
+        let parts = ["not valid for 'kvstore-node'", "--tls-peer-name", "--tls-peers off"];
+        assert!(output.status.code() == Some(2) && parts.iter().all(|part| error.contains(part)), "{error}");
+        assert!(!cluster.data_dir(1).exists());
+    }
 }
 
 #[test]
@@ -105,7 +119,7 @@ fn the_printed_command_fixes_a_server_certificate() {
     ] {
         files.issue(options, extensions);
         let address = free_address();
-        let cluster = files.start(1, "old", &["--storage=memory", "--tls-resp", &address]);
+        let cluster = files.start(1, "old", &["--storage=memory", "--tls-peers=off", "--tls-resp", &address]);
         assert_eq!(cluster.log(1).contains("reissue it with"), options != "-sha1");
         files.follow(&files.put(&address, "ca").unwrap_err());
         signal(cluster.pid(1), "-HUP");
@@ -119,8 +133,11 @@ fn the_logged_command_fixes_a_client_certificate() {
     for extensions in ["", "extendedKeyUsage=serverAuth"] {
         files.issue("", extensions);
         let address = free_address();
-        let cluster =
-            files.start(1, "ca", &["--storage=memory", "--tls-client-auth", "--tls-resp", &address]);
+        let cluster = files.start(
+            1,
+            "ca",
+            &["--storage=memory", "--tls-peers=off", "--tls-client-auth", "--tls-resp", &address],
+        );
         if let Err(error) = files.put(&address, "old") {
             assert!(error.contains("its log has the reason"), "{error}");
             let advice = || Some(cluster.log(1)).filter(|log| log.contains("reissue")).ok_or("not yet");
@@ -156,7 +173,7 @@ fn a_revocation_of_a_running_node_is_reported_on_both_sides() {
     for (node, name) in [(1, "kept"), (2, "revoked")] {
         files.issue("", &format!("subjectAltName=IP:{HOST}"));
         files.shell(&format!("mv old.crt {name}.crt && mv old.key {name}.key"));
-        cluster.flags = [files.flags(name), vec!["--tls-peers=require".into()]].concat();
+        cluster.flags = [files.flags(name), vec![format!("--tls-peer-name={HOST}")]].concat();
         cluster.start_node(node);
     }
     (1..=2).for_each(|node| cluster.wait_until_it_reads(node));
@@ -184,7 +201,8 @@ fn a_revocation_of_a_running_node_is_reported_on_both_sides() {
 #[test]
 fn an_unreadable_ca_file_is_the_same_error_for_a_renewal_a_check_and_a_start() {
     let Some(files) = Files::new() else { return };
-    let cluster = files.start(1, "ca", &["--storage=memory", "--tls-resp", &free_address()]);
+    let cluster =
+        files.start(1, "ca", &["--storage=memory", "--tls-peers=off", "--tls-resp", &free_address()]);
     files.shell(
         "openssl x509 -in ca.crt -outform DER -out ca.der && cat ca.der >>ca.crt
          printf 'id = 1\ncluster = \"1=127.0.0.1:1\"\ntls-ca = \"ca.crt\"\n' >kvstore.toml",

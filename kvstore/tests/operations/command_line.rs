@@ -36,6 +36,12 @@ fn config_check_rejects_what_serve_rejects_with_the_same_message() {
         "tls-ca = 'missing.crt'",
         "tls-cert = 'kvstore.toml'\ntls-key = 'kvstore.toml'",
         "password-file = 'missing'",
+        "resp = '0.0.0.0:2'",
+        "sentinel = '0.0.0.0:2'",
+        "http = '0.0.0.0:2'",
+        "peer = '0.0.0.0:1'",
+        "peer = '0.0.0.0:1'\nprotected-mode = true",
+        "witness = true\nhttp = '0.0.0.0:2'\nprotected-mode = true",
     ] {
         let settings = format!("{NODE}{mistake}");
         let checked = with_file(&settings, &["config", "check"]);
@@ -48,11 +54,15 @@ fn config_check_rejects_what_serve_rejects_with_the_same_message() {
 }
 
 #[test]
-fn config_check_warns_of_an_open_peer_port_in_protected_mode() {
-    for is_protected in [false, true] {
-        let settings = format!("{NODE}peer = '0.0.0.0:1'\nprotected-mode = {is_protected}");
-        let notes = stderr(&with_file(&settings, &["config", "check"]));
-        assert_eq!(notes.contains("the peer port needs no password"), is_protected, "{notes}");
+fn config_check_accepts_open_ports_that_are_guarded_or_allowed() {
+    let ports = "resp = '0.0.0.0:2'\nsentinel = '0.0.0.0:3'\nhttp = '0.0.0.0:4'";
+    for settings in [
+        "protected-mode = true",
+        "peer = '0.0.0.0:1'\npassword-file = 'kvstore.toml'",
+        "peer = '0.0.0.0:1'\nallow-unauthenticated-access = true",
+    ] {
+        let checked = with_file(&format!("{NODE}{ports}\n{settings}"), &["config", "check"]);
+        assert!(checked.status.success() && stderr(&checked).is_empty(), "{settings}: {}", stderr(&checked));
     }
 }
 
@@ -82,7 +92,7 @@ fn config_check_compares_the_file_with_the_data_directory_of_a_running_node() {
 }
 
 #[test]
-fn the_files_of_redis_are_recognized_and_the_template_enables_protected_mode() {
+fn the_files_of_redis_are_recognized_and_the_template_keeps_the_defaults() {
     for (text, expected) in [
         ("port 6379", "a Redis configuration file, not TOML; convert it with: kvstore config convert"),
         ("user ann on", "a Redis ACL file"),
@@ -94,7 +104,7 @@ fn the_files_of_redis_are_recognized_and_the_template_enables_protected_mode() {
     let config = |args: &[&str]| kvstore(args).current_dir(&directory).output().unwrap().stdout;
     config(&["config", "init"]);
     let shown = String::from_utf8(config(&["config", "show", "kvstore.toml"])).unwrap();
-    assert!(shown.contains("protected-mode = \"true\" # from the file"), "{shown}");
+    assert!(!shown.contains("# from the file"), "{shown}");
     assert!(shown.contains("election-timeout = \"500ms\" # built in"), "{shown}");
 }
 

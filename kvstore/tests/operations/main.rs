@@ -16,6 +16,7 @@ mod login;
 #[cfg(all(target_os = "linux", feature = "tls"))]
 mod manual;
 mod monitoring;
+mod ports;
 #[rustfmt::skip]
 mod released_api;
 mod resources;

@@ -117,7 +117,8 @@ fn ports_in_use_are_named_in_the_error() {
 fn an_address_of_another_machine_is_not_said_to_be_in_use() {
     // Reserved for documentation, and only bound.
     for (flag, value) in [("--resp", "192.0.2.1:7001"), ("--cluster", "1=192.0.2.1:7101")] {
-        Flags::new().with(flag, value.to_owned()).refused(1, &["an address of this machine"]);
+        let flags = Flags::new().with(flag, value).with("--password-file", "Cargo.toml");
+        flags.refused(1, &["an address of this machine"]);
     }
 }
 

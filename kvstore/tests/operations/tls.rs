@@ -2,16 +2,16 @@
 
 use std::{
     io::{Read as _, Write as _},
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     path::Path,
-    process::{Command, Output},
+    process::{Command, Output, Stdio},
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use kvstore::net::{Certificates, Client, install_certificates};
 use kvstore_testkit::{
-    Cluster, HOST, TIMEOUT, clock, eventually, free_ports, has_tool, http, run, signal, throughout,
+    Cluster, HOST, TIMEOUT, clock, eventually, free_ports, has_tool, http, kvstore, run, signal, throughout,
 };
 use paxos_transports::tcp::introduction;
 
@@ -53,6 +53,7 @@ impl Served {
         let http = ports[1];
         let mut given = flags(&certificates.path().join("set"), "node-1");
         given.extend([
+            "--tls-peers=off".into(),
             "--tls-resp".into(),
             format!("{HOST}:{resp}"),
             "--tls-http".into(),
@@ -165,6 +166,151 @@ fn client_certificates_can_be_required() {
         "{}",
         output_text(&refused)
     );
+}
+
+#[test]
+fn client_certificates_leave_no_plaintext_port_unless_it_is_set() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("kvstore.toml").display().to_string();
+    for (settings, variable, expected) in [
+        ("", None, "127.0.0.1:6379"),
+        ("", Some("false"), "127.0.0.1:6379"),
+        ("", Some("true"), "off"),
+        ("tls-client-auth = true", None, "off"),
+        ("tls-client-auth = true\nresp = '127.0.0.1:6379'", None, "127.0.0.1:6379"),
+    ] {
+        std::fs::write(&file, settings).expect("a file");
+        let mut show = kvstore(&["config", "show", &file]);
+        show.envs(variable.map(|value| ("KVSTORE_TLS_CLIENT_AUTH", value)));
+        let shown = output_text(&show.output().expect("the program runs"));
+        assert!(shown.lines().any(|line| line.starts_with(&format!("resp = \"{expected}\""))), "{shown}");
+    }
+}
+
+#[test]
+fn a_certificate_that_no_port_would_use_is_an_error() {
+    let directory = tempfile::tempdir().expect("a directory");
+    certificates(directory.path());
+    let cluster = Cluster::new(1, &["--tls-peers=off"]);
+    let served = kvstore(&[]).args(cluster.arguments(1)).args(flags(directory.path(), "node-1")).output();
+    let error = output_text(&served.expect("the program runs"));
+    assert!(error.contains("no port would use --tls-cert"), "{error}");
+}
+
+#[test]
+fn certificates_close_the_peer_port_to_plaintext_and_to_clients_also_after_a_restart() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let set = directory.path();
+    certificates(set);
+    let mut cluster = Cluster::new(2, &[]);
+    cluster.flags = flags(set, "node-1");
+    [1, 2].into_iter().for_each(|node| cluster.start_node(node));
+    [1, 2].into_iter().for_each(|node| cluster.wait_until_it_reads(node));
+    cluster.kill(1);
+    cluster.start_node(1);
+    cluster.wait_until_it_reads(1);
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let refused =
+        runtime.block_on(introduction(&cluster.peer(1), TIMEOUT)).expect_err("plaintext").to_string();
+    assert!(refused.contains("does not speak TLS, which this node requires"), "{refused}");
+    let pair = (set.join("client.crt"), set.join("client.key"));
+    let client = Certificates::from_files(Some(pair), Some(set.join("ca.crt"))).expect("certificates");
+    let security = client.security(None, true).expect("mutual TLS");
+    let refused = runtime.block_on(security.introduction(&cluster.peer(1), TIMEOUT)).expect_err("a client");
+    assert!(refused.to_string().contains("is not for 'kvstore-node'"), "{refused}");
+}
+
+#[cfg(feature = "wal")]
+#[test]
+fn certificates_do_not_cut_a_node_off_from_plaintext_peers() {
+    let directory = tempfile::tempdir().expect("a directory");
+    certificates(directory.path());
+    let mut cluster = Cluster::start(2, &[]);
+    let given = [flags(directory.path(), "node-1"), vec![format!("--tls-resp={HOST}:0")]].concat();
+    // The first directory has no record of TLS, like one of release 0.2.6. The second has lost it.
+    for modes in [&["prefer", "off"][..], &[]] {
+        cluster.kill(1);
+        cluster.flags.clone_from(&given);
+        let output = kvstore(&[]).args(cluster.arguments(1)).output().expect("the program runs");
+        let error = output_text(&output);
+        assert!(output.status.code() == Some(2) && error.contains("set --tls-peers off"), "{error}");
+        for (index, mode) in modes.iter().enumerate() {
+            if index > 0 {
+                cluster.kill(1);
+            }
+            cluster.flags = [&given[..], &[format!("--tls-peers={mode}")]].concat();
+            cluster.start_node(1);
+            cluster.wait_until_it_reads(1);
+        }
+    }
+}
+
+#[test]
+fn a_subcommand_with_a_ca_begins_with_a_tls_handshake() {
+    let directory = tempfile::tempdir().expect("a directory");
+    certificates(directory.path());
+    std::fs::write(directory.path().join("keys"), "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n")
+        .expect("a file");
+    for line in
+        ["status", "get a", "member list", "backup save b", "export e", "import keys", "bench", "bench cache"]
+    {
+        let listener = TcpListener::bind((HOST.ip(), 0)).expect("a port");
+        listener.set_nonblocking(true).expect("a mode");
+        let endpoint = listener.local_addr().expect("an address").to_string();
+        let mut command = kvstore(&line.split(' ').collect::<Vec<_>>());
+        command.args(["--endpoints", &endpoint, "--tls-ca", "ca.crt"]).env("KVSTORE_PASSWORD", "secret");
+        let mut child =
+            command.current_dir(&directory).stdout(Stdio::null()).spawn().expect("the program runs");
+        let (mut stream, _) = eventually(line, || listener.accept());
+        stream.set_nonblocking(false).and_then(|()| stream.set_read_timeout(Some(TIMEOUT))).expect("a mode");
+        let mut first = [0; 2];
+        let read = stream.read_exact(&mut first);
+        child.kill().and_then(|()| child.wait()).expect("the program exits");
+        assert_eq!(read.ok().map(|()| first), Some([0x16, 3]), "{line}");
+    }
+}
+
+#[test]
+fn a_subcommand_with_a_ca_uses_plaintext_only_if_the_address_says_so() {
+    let served = Served::start(&[]);
+    let [flag, authority] = served.authority();
+    let plain = served.cluster.resp[0];
+    for (endpoint, expected) in [
+        (format!("{HOST}:{}", served.resp), "OK"),
+        (format!("redis://{HOST}:{plain}"), "OK"),
+        (format!("{HOST}:{plain}"), "and redis://host:port plaintext"),
+    ] {
+        let put = run(&["put", "key", "value", "--endpoints", &endpoint, &flag, &authority]);
+        assert!(output_text(&put).contains(expected), "{endpoint}: {}", output_text(&put));
+    }
+}
+
+#[test]
+fn a_joining_node_sends_its_password_over_tls() {
+    let directory = tempfile::tempdir().expect("a directory");
+    certificates(directory.path());
+    let password = directory.path().join("password");
+    std::fs::write(&password, "secret").expect("a file");
+    let mut cluster = Cluster::new(1, &[]);
+    let ports = free_ports(3);
+    // Nothing listens on the advertised plaintext address.
+    let with_tls = |node: usize| {
+        let own = [
+            format!("--tls-resp={HOST}:{}", ports[node]),
+            format!("--advertise-resp={HOST}:{}", ports[0]),
+            format!("--password-file={}", password.display()),
+        ];
+        [&flags(directory.path(), "node-1")[..], &own].concat()
+    };
+    cluster.flags = with_tls(1);
+    cluster.start_node(1);
+    cluster.flags = with_tls(2);
+    let joined = cluster.join_node();
+    eventually("the node has been added", || {
+        let ready = http::get(cluster.http[joined - 1], "/readyz").map_err(|error| error.to_string())?;
+        if ready.status == 200 { Ok(()) } else { Err(cluster.log(joined)) }
+    });
 }
 
 #[test]
@@ -354,7 +500,8 @@ fn config_check_warns_of_a_certificate_that_clients_reject_on_a_loopback_address
     for (host, is_rejected) in [(HOST.to_string(), false), ("127.9.9.9".into(), true)] {
         let set = set.display();
         let settings = format!(
-            "id = 1\ncluster = '1={HOST}:1'\ntls-resp = '{host}:2'\ntls-cert = '{set}/node-1.crt'\ntls-key = '{set}/node-1.key'"
+            "id = 1\ncluster = '1={HOST}:1'\ntls-resp = '{host}:2'\ntls-peers = 'off'\n\
+             tls-cert = '{set}/node-1.crt'\ntls-key = '{set}/node-1.key'"
         );
         std::fs::write(&file, settings).expect("a file");
         let text = output_text(&run(&["config", "check", &file.display().to_string()]));
@@ -386,6 +533,7 @@ fn clients_are_redirected_to_a_port_with_the_same_scheme() {
         assert!(cluster.terminate(node).success());
         cluster.flags = flags(&set, "node-1");
         cluster.flags.extend(redirects.map(str::to_owned));
+        cluster.flags.push("--tls-peers=prefer".into());
         cluster.flags.extend(["--tls-resp".into(), format!("{HOST}:{}", with_tls[node - 1])]);
         cluster.start_node(node);
         cluster.wait_until_it_reads(node);
@@ -445,6 +593,7 @@ fn a_browsers_password_is_forwarded_to_other_nodes_over_tls() {
         // Nothing listens on the advertised plaintext address.
         let [with_tls, nobody] = [ports[node], ports[0]].map(|port| format!("{HOST}:{port}"));
         cluster.flags.extend(["--tls-resp".into(), with_tls, "--advertise-resp".into(), nobody]);
+        cluster.flags.push("--tls-peers=off".into());
         cluster.start_node(node);
     }
     eventually("the other node's report", || {
@@ -470,7 +619,7 @@ fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_passwor
         .args(["--tls-key-file", &file("node-1.key"), "--tls-ca-cert-file", &file("ca.crt")])
         .args(["--bind", &HOST.to_string(), "--save", "", "--repl-diskless-sync-delay", "0", "--dir"])
         .arg(directory.path())
-        .stdout(std::process::Stdio::null())
+        .stdout(Stdio::null())
         .spawn()
         .expect("redis-server starts");
     let from = format!("rediss://{HOST}:{port}");
@@ -487,7 +636,7 @@ fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_passwor
         .exec(&mut served.cluster.connect(1))
         .expect("a password");
     let with_password = |words: &[&str]| {
-        let mut command = kvstore_testkit::kvstore(&[words, &["--endpoints", &to], &client[..]].concat());
+        let mut command = kvstore(&[words, &["--endpoints", &to], &client[..]].concat());
         command.env("KVSTORE_PASSWORD", "secret").output().expect("the program runs")
     };
     let imported = with_password(&["import", &from]);
@@ -538,9 +687,7 @@ fn a_cluster_migrates_to_tls_node_by_node_under_load() {
                     if counted.load(Relaxed) > before + 10 { Ok(()) } else { Err("no") }
                 });
                 cluster.flags = flags(&set, "node-1");
-                cluster
-                    .flags
-                    .extend(["--tls-peers", mode, "--tls-peer-name", "kvstore-node"].map(str::to_owned));
+                cluster.flags.extend(["--tls-peers", mode].map(str::to_owned));
                 cluster.start_node(node);
                 cluster.wait_until_it_reads(node);
                 eventually("the node is ready", || {

@@ -258,8 +258,7 @@ fn the_defaults_of_the_image_rank_below_the_configuration_file() {
         ("", "\nresp = \"0.0.0.0:6379\" # from KVSTORE_DEFAULT_RESP"),
         ("resp = 'off'", "\nresp = \"off\" # from the file"),
         ("data-dir = '/elsewhere'", "data-dir = \"/elsewhere\" # from the file"),
-        ("tls-client-auth = true", "\nresp = \"127.0.0.1:6379\" # built in"),
-        ("tls-client-auth = true", "the plaintext port accepts clients without a certificate"),
+        ("tls-client-auth = true", "\nresp = \"off\" # built in"),
     ] {
         let output = format!("\n{}", in_image(&["config", "show", "file"], file, &[]));
         assert!(output.contains(expected) && !output.contains("unknown variable"), "{file}: {output}");
@@ -277,7 +276,6 @@ fn overrides_of_the_configuration_file_are_logged_without_their_values() {
     for expected in [
         "KVSTORE_RESP overrides 'resp' in the configuration file",
         "--cluster-id overrides 'cluster-id' in the configuration file",
-        "does not make this node ask for a password",
         "--id 2 is not in --cluster",
     ] {
         assert!(log.contains(expected) && !log.contains("hunter2"), "{expected}: {log}");

@@ -23,7 +23,7 @@ use super::{
     ca_file::CaFile,
     certificate::{Certificate, authority_periods, chain_periods, first_end},
     defect::Defect,
-    names::server_name,
+    names::{is_valid_for, server_name},
     pem::{authorities, certificates, key},
     requirement::{Requirement, Subject},
     verifier::Verifier,
@@ -167,10 +167,10 @@ impl Credentials {
         requirements.iter().try_for_each(|it| self.check(&self.current(), it))
     }
 
-    /// Adds the name that other nodes verify.
+    /// Whether the certificate has this name.
     #[doc(hidden)]
-    pub fn require_node_name(&self, name: &str) {
-        self.require([Requirement::NodeName(name.into())]);
+    pub fn is_valid_for(&self, name: &str) -> bool {
+        is_valid_for(&self.current().chain, name)
     }
 
     /// Fails if the credentials are used between nodes, and one with the same CAs would reject the certificate.

@@ -1,11 +1,11 @@
 //! The Redis server as `paxos-server` operates it: its status, its metrics and its web page.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use axum::{
     Router,
-    extract::{Request, State},
+    extract::{ConnectInfo, Request, State},
     http::{HeaderMap, StatusCode, header},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
@@ -25,6 +25,7 @@ use super::slow_log::slow_log;
 use crate::{
     admin::{self, ClientView, protocol::fetch_report, status},
     cluster::fetch_chosen,
+    coordinator::RequestError,
     net::{ListenerKind, Login, Secret},
     planted::{self, Bug},
     program::Result,
@@ -153,7 +154,25 @@ impl Running for Operators {
     }
 }
 
-async fn authenticate(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
+/// Whether protected mode rejects requests from `peer`.
+async fn is_protected_from(server: &Server, peer: SocketAddr) -> bool {
+    let auth = &server.services.auth;
+    if !auth.users.protected_mode || peer.ip().to_canonical().is_loopback() {
+        return false;
+    }
+    // Without a majority, logins are checked against the users of a replica.
+    if auth.users.are_known() { auth.users.are_exposed() } else { auth.allows_http(None).await == Some(true) }
+}
+
+async fn authenticate(
+    State(server): State<Arc<Server>>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if is_protected_from(&server, peer).await {
+        return (StatusCode::FORBIDDEN, format!("{}\n", RequestError::ProtectedMode)).into_response();
+    }
     let given = basic_login(request.headers());
     let given = given.as_ref().map(|(name, password)| (&name[..], &password[..]));
     match server.services.auth.allows_http(given).await {
@@ -202,8 +221,6 @@ impl Usage {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-
     use bytes::Bytes;
     use paxos::{
         Chosen, ClusterId, MachineError, Member, Membership, Node, SnapshotSource, StateMachine,

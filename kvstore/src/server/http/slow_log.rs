@@ -92,8 +92,8 @@ fn authorize(user: &User, peer: IpAddr, host: &str) -> Result<(), &'static str> 
     if !user.may_run_subcommand("slowlog", "get") {
         return Err("this user is not allowed to run SLOWLOG GET\n");
     }
-    // Without a password, the Redis port relies on a firewall, its bind address or protected mode, and the
-    // HTTP port may have none of these. `host` reveals a remote request that arrives through a local proxy,
+    // Without a password, the Redis port may rely on a firewall or its bind address, and the HTTP port may
+    // have neither. `host` reveals a remote request that arrives through a local proxy,
     // or through a local browser after DNS rebinding.
     let is_local = peer.to_canonical().is_loopback() && (is_loopback(host) || host == "[::1]");
     if user.is_open() && !is_local {

@@ -26,6 +26,11 @@ pub struct Program {
 }
 
 impl Program {
+    /// The name that `certs` gives to the certificates of nodes, and to no other: the default of `--tls-peer-name`.
+    pub(crate) fn peer_name(self) -> String {
+        format!("{}-node", self.name)
+    }
+
     /// A program that is administered over HTTP, and has no plug-ins.
     pub const fn new(name: &'static str) -> Self {
         Self {

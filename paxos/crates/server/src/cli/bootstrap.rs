@@ -30,6 +30,7 @@ pub(crate) struct BootstrapOptions {
     #[arg(long, value_parser = duration, default_value = "1h")]
     within: Duration,
     /// The nodes' --tls-peer-name. With TLS between nodes, this command needs a node's certificate
+    /// [default: {program}-node]
     #[arg(long, env = "PROGRAM_TLS_PEER_NAME", value_name = "NAME")]
     tls_peer_name: Option<String>,
 }
@@ -40,9 +41,10 @@ pub(super) async fn run(
     certificates: Option<&Certificates>,
 ) -> Result {
     options.discover.iter().try_for_each(|seed| check_advertised("--discover", Some(seed)))?;
-    let security = certificates.map(|it| it.security(options.tls_peer_name.clone(), true)).transpose();
-    let security = security.map_err(Failure::usage)?.unwrap_or_default();
     let program = protocol.program();
+    let peer_name = options.tls_peer_name.clone().unwrap_or_else(|| program.peer_name());
+    let security = certificates.map(|it| it.security(Some(peer_name), true)).transpose();
+    let security = security.map_err(Failure::usage)?.unwrap_or_default();
     let prober = &Prober {
         platform: Arc::new(System(program.plugins)),
         security: match protocol.password() {

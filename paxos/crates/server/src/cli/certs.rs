@@ -84,8 +84,7 @@ pub(crate) fn run(options: &CertsOptions, program: Program, listeners: &str, cli
     for (id, _) in &nodes {
         print_line!(
             "\nnode {id}, in addition to its other flags:\n  --tls-cert {at}/node-{id}.crt \
-             --tls-key {at}/node-{id}.key --tls-ca {at}/ca.crt --tls-peers require --tls-peer-name {program}-node \
-             {listeners}"
+             --tls-key {at}/node-{id}.key --tls-ca {at}/ca.crt {listeners}"
         );
     }
     print_line!("\nclients:\n{}", clients.replace("DIR", &at.to_string()));
@@ -126,8 +125,7 @@ fn issue_nodes(
     nodes: &[(String, &str)],
     days: u32,
 ) -> anyhow::Result<()> {
-    // This name is in every node's certificate and in no other, for `--tls-peer-name`.
-    let peer_name = format!("{program}-node");
+    let peer_name = program.peer_name();
     nodes.iter().try_for_each(|(id, host)| {
         let hosts = [*host, &peer_name, "localhost", "127.0.0.1", "::1"].map(String::from);
         issue(directory, ca, &format!("node-{id}"), &hosts, days)

@@ -52,12 +52,6 @@ pub trait CommandLine: Sized {
         Vec::new()
     }
 
-    /// The switches that `config init` turns on.
-    #[doc(hidden)]
-    fn recommended(&self) -> &[&str] {
-        &[]
-    }
-
     /// Reads the login, for a subcommand that may connect to a node.
     fn log_in(&mut self, certificates: Option<Certificates>, flags: &ArgMatches)
     -> Result<Arc<dyn Protocol>>;

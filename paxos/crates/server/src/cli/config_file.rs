@@ -309,7 +309,7 @@ fn effective(
     Ok(found)
 }
 
-/// A file with all settings, most of them commented out.
+/// A file with all settings, commented out.
 fn template(own: &impl CommandLine, serve: &Command) -> String {
     let program = own.program();
     let mut lines = vec![
@@ -326,11 +326,9 @@ fn template(own: &impl CommandLine, serve: &Command) -> String {
         lines.push(String::new());
         lines.extend(help.split("\n\n").flat_map(|text| wrap(text, 108)).map(|line| format!("# {line}")));
         let default = setting.get_default_values().first().and_then(|value| value.to_str());
-        lines.push(match name {
-            _ if own.recommended().contains(&name) => format!("{name} = true"),
-            _ if is_switch(setting) => format!("#{name} = false"),
-            _ => format!("#{name} = {}", toml::Value::from(default.unwrap_or_default())),
-        });
+        let value =
+            if is_switch(setting) { false.into() } else { toml::Value::from(default.unwrap_or_default()) };
+        lines.push(format!("#{name} = {value}"));
     }
     lines.join("\n") + "\n"
 }

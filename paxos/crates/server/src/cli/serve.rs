@@ -91,13 +91,8 @@ fn check_node(definition: &Definition<()>, config: &Config, has_id: bool) -> Res
     warnings.extend(config.certificates.iter().flat_map(Certificates::alarms));
     warnings.iter().for_each(|warning| eprint_line!("note: {warning}"));
     // `serve` raises an alarm instead, because a single node works with such a certificate.
-    match config.certificates.as_ref().and_then(Certificates::defect) {
-        // The certificate may be that of another node than the placeholder.
-        Some(defect) if !has_id && config.tls_peer_name.is_none() => {
-            eprint_line!("note: as node {}: {defect}", config.node.id);
-        }
-        Some(defect) => return Err(Failure::usage(defect)),
-        None => {}
+    if let Some(defect) = config.certificates.as_ref().and_then(Certificates::defect) {
+        return Err(Failure::usage(defect));
     }
     if has_id { definition.check_directory(config) } else { Ok(()) }
 }

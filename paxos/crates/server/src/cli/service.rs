@@ -109,7 +109,7 @@ pub(super) struct ServeFlags {
     #[arg(long, env = "PROGRAM_TLS_PEERS", value_name = "MODE", value_enum, help_heading = "TLS")]
     tls_peers: Option<PeerTls>,
     /// A name that every node's certificate must be valid for. Other certificates from --tls-ca can then call the
-    /// service, but cannot act as nodes
+    /// service, but cannot act as nodes [default: {program}-node]
     #[arg(long, env = "PROGRAM_TLS_PEER_NAME", value_name = "NAME", help_heading = "TLS")]
     tls_peer_name: Option<String>,
     #[arg(long, hide = true, default_value_t = 0)]

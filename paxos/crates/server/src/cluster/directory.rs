@@ -4,10 +4,11 @@ use std::fmt::Display;
 
 use super::{bootstrap, bootstrap::Origin, rebuild::KEPT, setup::Setup};
 use crate::{
-    config::NodeConfig,
+    config::{NodeConfig, PeerPort},
     error::{Mismatch, StartError},
     manifest::Manifest,
     net::is_url,
+    program::Program,
     restore::Phase,
 };
 
@@ -51,6 +52,22 @@ pub(crate) fn check_data_directory(setup: &Setup) -> Result<(), StartError> {
         setup.check_backup(file)?;
     }
     Ok(())
+}
+
+/// The addresses that the peer port will have. The settings change only some of those in the manifest. A manifest that
+/// cannot be read is left to the start, which explains it.
+pub(crate) fn peer_port(program: Program, config: &NodeConfig) -> Option<PeerPort> {
+    if config.storage.is_durable()
+        && let Ok(Some(stored)) = Manifest::read(program, &config.data_dir)
+    {
+        let Manifest { peer, listen, .. } = with_new_addresses(config, &stored);
+        return Some(PeerPort { listener: listen.unwrap_or_else(|| peer.clone()), advertised: peer });
+    }
+    let advertised = config.own_address().or(config.peer.as_ref())?;
+    Some(PeerPort {
+        advertised: advertised.clone(),
+        listener: config.peer.as_ref().unwrap_or(advertised).clone(),
+    })
 }
 
 fn check_settings(setup: &Setup, stored: &Manifest) -> Result<(), Mismatch> {

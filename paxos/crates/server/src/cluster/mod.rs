@@ -25,7 +25,7 @@ mod restore;
 mod setup;
 
 pub(crate) use self::{
-    directory::check_data_directory,
+    directory::{check_data_directory, peer_port},
     discovery::{find_peers, probe},
     launch::Launch,
     membership::MembershipTask,

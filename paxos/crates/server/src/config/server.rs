@@ -8,7 +8,7 @@ use super::node::{NodeConfig, require_tcp};
 use crate::{
     error::ConfigError,
     failure::{Failure, Result},
-    net::{Certificates, PeerTls, Secret, check_advertised, check_listener, is_loopback},
+    net::{Certificates, PeerTls, Secret, check_advertised, check_listener},
     platform::{Platform, System},
     program::Program,
     restore::Location,
@@ -40,8 +40,8 @@ pub struct Config {
     /// the URL of the program's own server with the node's [routes](crate::Node::routes): `http://host:port` or
     /// `https://host:port`.
     pub advertise_http: Option<String>,
-    /// The administrator's password, the same on all nodes. It is required unless `http` and `tls_http` are
-    /// loopback addresses.
+    /// The administrator's password, the same on all nodes. It also guards the peer port. It is required
+    /// if `http` or `tls_http` is not a loopback address, or if the peer port is neither that nor requires TLS.
     pub password: Option<Secret>,
     /// A second password, which gives access only to the web page, the status and the metrics.
     pub monitor_password: Option<Secret>,
@@ -57,7 +57,7 @@ pub struct Config {
     pub certificates: Option<Certificates>,
     /// TLS between nodes. By default it is required if there are `certificates`.
     pub tls_peers: Option<PeerTls>,
-    /// A name that only the certificates of nodes are valid for.
+    /// A name that only the certificates of nodes are valid for. The default is `PROGRAM-node`.
     pub tls_peer_name: Option<String>,
     /// Replaces the operating system, in a simulation. Handles in other processes then cannot connect.
     #[doc(hidden)]
@@ -143,22 +143,6 @@ impl Config {
         url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))
     }
 
-    /// For a node that is administered over HTTP.
-    pub(crate) fn check_password(&self) -> Result<()> {
-        for (flag, address) in [("--http", &self.http), ("--tls-http", &self.tls_http)] {
-            if let Some(address) = address
-                && !is_loopback(address)
-                && self.password.is_none()
-            {
-                return Err(Failure::usage(format!(
-                    "{flag} {address} would let other machines administer the cluster and download its data; set \
-                     --password-file FILE, or listen on 127.0.0.1"
-                )));
-            }
-        }
-        Ok(())
-    }
-
     pub(crate) fn platform(&self, program: Program) -> Arc<dyn Platform> {
         self.platform.clone().unwrap_or_else(|| Arc::new(System(program.plugins)))
     }
@@ -187,6 +171,10 @@ impl Config {
         self.tls_peers.unwrap_or(if self.certificates.is_some() { PeerTls::Require } else { PeerTls::Off })
     }
 
+    pub(crate) fn peer_name(&self, program: Program) -> String {
+        self.tls_peer_name.clone().unwrap_or_else(|| program.peer_name())
+    }
+
     pub(crate) fn check_transport(&self, program: Program) -> Result<()> {
         if self.peer_tls() != PeerTls::Off {
             require_tcp(program, "TLS between nodes (which --tls-peers off disables)")?;
@@ -201,12 +189,22 @@ impl Config {
             }
             PeerTls::Off => Ok(Security::default()),
             mode => {
-                let certificates = self.own_certificate(program, "TLS between nodes")?;
-                certificates.security(self.tls_peer_name.clone(), mode == PeerTls::Require).map_err(|error| {
-                    Failure::usage(format!(
-                        "TLS between nodes needs --tls-cert, --tls-key and --tls-ca: {error}"
-                    ))
-                })
+                let subject = "TLS between nodes (which --tls-peers off disables)";
+                let certificates = self.own_certificate(program, subject)?;
+                let name = self.peer_name(program);
+                let security =
+                    certificates.security(Some(name.clone()), mode == PeerTls::Require).map_err(|error| {
+                        Failure::usage(format!("{subject} needs --tls-cert, --tls-key and --tls-ca: {error}"))
+                    })?;
+                // The other nodes' certificates probably lack the name too, and this node would reject them all.
+                if self.tls_peer_name.is_none() && !certificates.is_valid_for(&name) {
+                    return Err(Failure::usage(format!(
+                        "{subject} needs a name that distinguishes nodes from clients, but --tls-cert is not valid for \
+                         '{name}'; add that to the subjectAltName of every node's certificate, or set --tls-peer-name \
+                         to a name that all of them have, and no client's"
+                    )));
+                }
+                Ok(security)
             }
         }
     }

@@ -80,8 +80,8 @@ impl Certificates {
         self.0.require_host(host)
     }
 
-    pub(crate) fn require_node_name(&self, name: &str) {
-        self.0.require_node_name(name);
+    pub(crate) fn is_valid_for(&self, name: &str) -> bool {
+        self.0.is_valid_for(name)
     }
 
     pub(crate) fn check_for_nodes(&self) -> Result<(), CertificateError> {

@@ -72,7 +72,7 @@ impl Certificates {
         match self.0 {}
     }
 
-    pub(crate) fn require_node_name(&self, _: &str) {
+    pub(crate) fn is_valid_for(&self, _: &str) -> bool {
         match self.0 {}
     }
 

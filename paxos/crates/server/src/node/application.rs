@@ -49,7 +49,7 @@ pub trait Application: Send + 'static {
         Ok(Vec::new())
     }
 
-    /// The ports that [`listen`](Self::listen) will bind, for warnings and for the renewal of certificates.
+    /// The ports that [`listen`](Self::listen) will bind, for the checks of the settings and the renewal of certificates.
     #[doc(hidden)]
     fn exposure(&self) -> Exposure {
         Exposure::default()

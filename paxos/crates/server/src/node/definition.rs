@@ -8,10 +8,11 @@ use super::{
     application::Application,
     directory::{inspect, log_path},
     layout::{Kind, Layout},
+    peer_tls,
     ports::Ports,
 };
 use crate::{
-    cluster::{Setup, check_data_directory, keys},
+    cluster::{Setup, check_data_directory, keys, peer_port},
     config::{Config, Review, require_tcp},
     error::{ConfigError, MAX_GROUPS},
     failure::{Failure, Result},
@@ -31,6 +32,8 @@ pub(crate) struct Definition<R> {
     pub(crate) application: Box<dyn Application<Replica = R>>,
     pub(crate) extras: Extras<R>,
     pub(crate) is_witness: bool,
+    /// Whether the program has flags that have not been applied, and may add listeners.
+    pub(crate) is_incomplete: bool,
 }
 
 /// What runs around the state.
@@ -57,7 +60,7 @@ impl<R> Extras<R> {
 }
 
 impl Definition<()> {
-    /// Validates the settings without opening a port or the data directory. Returns the warnings.
+    /// Validates the settings without opening a port or changing a file. Returns the warnings.
     pub(crate) fn check_settings(&self, config: &Config) -> Result<Vec<String>> {
         let program = self.program;
         let layout = self.application.layout();
@@ -67,18 +70,23 @@ impl Definition<()> {
         }
         config.check_transport(program)?;
         let mut warnings = self.application.check()?;
+        peer_tls::check(program, &layout, config)?;
         config.check(program, !self.extras.routes.is_empty())?;
-        if self.application.protocol().is_none() {
-            config.check_password()?;
-        }
         if layout.kind == Kind::ShardedService {
             self.check_sharded_service(config)?;
         }
-        if let Some(peer) = config.node.own_address() {
-            let review =
-                Review { config, program, peer, listener: config.node.peer.as_ref().unwrap_or(peer) };
-            warnings.extend(review.run(self.application.exposure()));
+        let application = self.application.exposure();
+        // A witness presents its certificate when it calls other nodes.
+        let may_use_certificate = self.is_witness
+            || self.is_incomplete
+            || !self.extras.listeners.is_empty()
+            || (layout.kind == Kind::Application && application.is_empty());
+        let review = Review { config, program, application, peer: peer_port(program, &config.node) };
+        review.check_access()?;
+        if !may_use_certificate {
+            review.check_certificate_is_used()?;
         }
+        warnings.extend(review.warnings());
         Ok(warnings)
     }
 
@@ -90,9 +98,6 @@ impl Definition<()> {
             _ if config.platform.is_some() => "a sharded service runs only on the operating system",
             PeerTls::Prefer => {
                 "a sharded service does not support --tls-peers prefer; restart all nodes at once with require"
-            }
-            PeerTls::Require if config.tls_peer_name.is_none() => {
-                "TLS between the nodes of a sharded service needs --tls-peer-name"
             }
             _ => return Ok(()),
         };

@@ -27,7 +27,7 @@ impl<R> ReplicaCell<R> {
 pub(crate) fn erase<R: Clone + Send + Sync + 'static>(
     definition: Definition<R>,
 ) -> (Definition<()>, ReplicaCell<R>) {
-    let Definition { program, application, extras, is_witness } = definition;
+    let Definition { program, application, extras, is_witness, is_incomplete } = definition;
     let cell = ReplicaCell(Arc::<OnceLock<R>>::default());
     let mut erased = Extras::default();
     for routes in extras.routes {
@@ -47,7 +47,7 @@ pub(crate) fn erase<R: Clone + Send + Sync + 'static>(
         erased.metrics.push(Box::new(move |(), to| expose(cell.get(), to)));
     }
     let application = Box::new(Erased { application, cell: cell.clone() });
-    (Definition { program, application, extras: erased, is_witness }, cell)
+    (Definition { program, application, extras: erased, is_witness, is_incomplete }, cell)
 }
 
 struct Erased<R> {

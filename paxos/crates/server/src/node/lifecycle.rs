@@ -29,7 +29,7 @@ use crate::{
     admin::{Admin, Report, Stop},
     archive::Archiver,
     cluster::MembershipTask,
-    config::Config,
+    config::{Config, check_mounted_routes},
     draining::Draining,
     failure::{Exit, Failure, Result},
     http::{self, Limits, PoolEvent, Site},
@@ -180,6 +180,7 @@ impl Node<()> {
             running,
             password: config.password.clone().filter(|_| !checks_logins),
             monitor_password: config.monitor_password.clone(),
+            allow_unauthenticated_access: config.allow_unauthenticated_access,
             own_metrics: Box::new(move |to: &mut Exposition| {
                 metrics.iter().for_each(|expose| expose(&(), to));
             }),
@@ -335,14 +336,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     ///
     /// # Errors
     ///
-    /// The node has no password to protect them.
+    /// The node has neither a password to protect them, nor [`Config::allow_unauthenticated_access`].
     pub fn routes(&self) -> Result<Router, Failure> {
-        let why = "the node's routes would let anybody administer the cluster; set --password-file FILE";
-        self.instance
-            .password
-            .as_ref()
-            .map(|_| routes::all(&self.instance))
-            .ok_or_else(|| Failure::usage(why))
+        let Instance { password, allow_unauthenticated_access, .. } = &*self.instance;
+        check_mounted_routes(password.is_some(), *allow_unauthenticated_access)?;
+        Ok(routes::all(&self.instance))
     }
 
     /// The signal that the shutdown has begun.

@@ -39,6 +39,7 @@ mod layout;
 mod lifecycle;
 mod monitor;
 mod peer_password;
+mod peer_tls;
 mod ports;
 mod renewal;
 mod routes;

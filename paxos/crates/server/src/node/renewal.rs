@@ -65,8 +65,8 @@ impl Peers<'_> {
     }
 
     async fn connect(&self, certificates: &Certificates, peer: &PeerHealth) -> io::Result<()> {
-        let security =
-            certificates.security(self.config.tls_peer_name.clone(), true).map_err(io::Error::other)?;
+        let name = self.config.peer_name(self.node.program);
+        let security = certificates.security(Some(name), true).map_err(io::Error::other)?;
         self.node.prober.platform.who_is_at(&security, &peer.address, PROBE_TIMEOUT).await.map(drop)
     }
 }

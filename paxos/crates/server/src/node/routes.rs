@@ -34,6 +34,7 @@ pub(super) struct Instance {
     pub(super) running: Arc<dyn Running>,
     pub(super) password: Option<Secret>,
     pub(super) monitor_password: Option<Secret>,
+    pub(super) allow_unauthenticated_access: bool,
     pub(super) own_metrics: Box<dyn Fn(&mut Exposition) + Send + Sync>,
     pub(super) is_witness: bool,
 }
@@ -138,6 +139,7 @@ pub async fn serve_operators(
         running,
         password: None,
         monitor_password: None,
+        allow_unauthenticated_access: false,
         own_metrics: Box::new(|_| ()),
         is_witness: false,
     };

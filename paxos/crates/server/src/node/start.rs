@@ -13,7 +13,7 @@ use super::{
     consensus::{self, Stores},
     directory::{Claim, inspect, log_path},
     layout::{Kind, Layout},
-    peer_password,
+    peer_password, peer_tls,
     ports::Bound,
     running::Running,
     stages::{Opening, Starting},
@@ -22,7 +22,7 @@ use crate::{
     admin::{Http, LocalNode, Protocol, maintenance},
     archive::{self, Archiver},
     cluster::{Launch, Setup, check_data_directory},
-    config::{Config, Review},
+    config::{Config, PeerPort, Review},
     error::StartError,
     failure::{Failure, Result},
     manifest::{Manifest, ManifestFile},
@@ -86,7 +86,7 @@ impl Start<'_> {
         let protocol = own_protocol.clone().unwrap_or_else(|| Arc::new(http.clone()));
         let mut launch = Box::pin(self.find_cluster(setup, &*protocol, is_adopted)).await?;
 
-        self.review(&launch, &*application);
+        self.review(&launch, &*application)?;
         let url = self.url(&launch.manifest.peer);
         let endpoint = application.endpoint(&launch.manifest.peer).unwrap_or_else(|| url.clone());
         let (transport, clients) = self.bind_peers(&launch, &endpoint)?;
@@ -97,6 +97,7 @@ impl Start<'_> {
         let consensus =
             Arc::new(consensus::spawn(&launch.setup, &launch.manifest, stores, transport, settings).await?);
         self.check_groups(&launch, &consensus)?;
+        peer_tls::record(self.layout, config)?;
         // An adopted directory gets its manifest only after its log has confirmed the node and the cluster.
         if is_stored {
             launch.finish_loading()?;
@@ -124,14 +125,17 @@ impl Start<'_> {
         Ok(Started { running, consensus, local, launch, protocol, http, url, claim })
     }
 
-    /// Reviews the ports, if only the data directory has the peer address.
-    fn review(&self, Launch { setup, manifest, .. }: &Launch, application: &dyn Application<Replica = ()>) {
-        if self.config.node.own_address().is_none() {
-            let listener = manifest.listen.as_ref().unwrap_or(&manifest.peer);
-            let review =
-                Review { config: self.config, program: setup.program, peer: &manifest.peer, listener };
-            review.run(application.exposure()).iter().for_each(|warning| tracing::warn!("{warning}"));
-        }
+    /// Checks the address that is about to be bound. An interrupted rebuild takes it from a manifest that the check of the
+    /// settings has not seen.
+    fn review(
+        &self,
+        Launch { setup, manifest, .. }: &Launch,
+        application: &dyn Application<Replica = ()>,
+    ) -> Result<()> {
+        let listener = manifest.listen.as_ref().unwrap_or(&manifest.peer).clone();
+        let peer = Some(PeerPort { advertised: manifest.peer.clone(), listener });
+        Review { config: self.config, program: setup.program, application: application.exposure(), peer }
+            .check_access()
     }
 
     /// The log has confirmed the node and the cluster. A manifest without a checksum may still have lost a group.
@@ -191,7 +195,7 @@ impl Start<'_> {
         }
         let tcp = Tcp::bind_with(config, security).map_err(StartError::Transport)?;
         let clients = accept_clients(&tcp, self.config, launch)?;
-        Ok((Box::new(tcp), clients))
+        Ok((Box::new(tcp), Some(clients)))
     }
 
     /// Opens the stores and the application's state. Also returns whether that has stored a restored state.
@@ -346,18 +350,14 @@ fn open_directory(
 }
 
 /// Lets handles in other processes connect to the peer port, by the program's or the cluster's name.
-fn accept_clients(tcp: &Tcp, config: &Config, launch: &Launch) -> Result<Option<client::Server>> {
+fn accept_clients(tcp: &Tcp, config: &Config, launch: &Launch) -> Result<client::Server> {
     let mut clients = ServerConfig::default();
     clients.max_connections += CONNECTIONS_PER_SHARD * usize::from(launch.manifest.groups - 1);
     clients.aliases =
         [launch.setup.program.name, &launch.manifest.cluster_label()].map(ClusterId::from_name).into();
     if let Some(certificates) = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require)
     {
-        if config.tls_peer_name.is_none() {
-            tracing::warn!("without --tls-peer-name, remote handles are refused");
-            return Ok(None);
-        }
         clients = certificates.secure_server(clients).map_err(Failure::usage)?;
     }
-    tcp.accept_clients(clients).map(Some).map_err(Failure::usage)
+    tcp.accept_clients(clients).map_err(Failure::usage)
 }

@@ -288,12 +288,13 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
     }
 
     fn into_definition(self) -> (Definition<()>, ReplicaCell<R>) {
+        let is_incomplete = !self.extensions.flags.is_empty();
         let Self { program, contents, extras, is_witness, .. } = self;
         let application = match contents {
             Contents::Service(state) => Box::new(service::Service::new(program, state)),
             Contents::Application(application) => application,
         };
-        erase(Definition { program, application, extras, is_witness })
+        erase(Definition { program, application, extras, is_witness, is_incomplete })
     }
 }
 

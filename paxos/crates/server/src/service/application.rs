@@ -134,8 +134,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
 /// Boxed, so that the generic caller does not compile placement into each program.
 fn start_shards(starting: &Starting, data: DataDir, open: Open<()>) -> BoxFuture<'_, Result<Replicas>> {
     Box::pin(async move {
-        let clients =
-            starting.clients.clone().expect("a sharded service requires TCP, and --tls-peer-name with TLS");
+        let clients = starting.clients.clone().expect("a sharded service requires TCP");
         let host = Host::new(starting, data, open, clients.clone());
         let placement = starting.start_placement(host.clone()).await?;
         clients.redirect_with(&placement);
@@ -165,12 +164,12 @@ fn check_shards(program: Program, count: u16, source: Source) -> anyhow::Result<
 }
 
 /// A node redirects its own handles, like those of any other process.
-fn dialer(Starting { config, owner, peer, security, .. }: &Starting) -> Dialer<'_> {
+fn dialer(Starting { config, owner, peer, security, setup, .. }: &Starting) -> Dialer<'_> {
     let certificates = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require);
     Dialer {
         cluster: owner.cluster,
         seeds: vec![peer.clone()],
-        tls: certificates.map(|own| (own, config.tls_peer_name.clone())),
+        tls: certificates.map(|own| (own, Some(config.peer_name(setup.program)))),
         keyring: security.keyring().clone(),
     }
 }

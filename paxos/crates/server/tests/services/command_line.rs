@@ -17,6 +17,8 @@ fn invalid_settings_are_named_and_create_no_directory() {
     for (flags, expected) in [
         ("--idd 1", "a similar argument exists: '--id'"),
         ("--http 0.0.0.0:1", "set --password-file"),
+        ("--peer 0.0.0.0:1", "the peer port 0.0.0.0:1 (unless --tls-peers require)"),
+        ("--witness --peer 0.0.0.0:1", "--allow-unauthenticated-access"),
         ("--http off", "needs --tls-http"),
         ("--listen 7001", "--listen 7001 is not a valid address"),
         ("--tls-listen 127.0.0.1:1", "'locks certs'"),
@@ -28,6 +30,22 @@ fn invalid_settings_are_named_and_create_no_directory() {
     }
     cluster.expect("serve --id 1", 2, "the data directory locks-data is new");
     assert!(!cluster.path("locks-data").exists());
+}
+
+#[test]
+fn only_the_nodes_own_ports_need_a_password_or_the_opt_out() {
+    let cluster = Cluster::new("locks");
+    let open = "peer = '0.0.0.0:1'\nhttp = '0.0.0.0:2'";
+    for (settings, code, expected) in [
+        ("listen = '0.0.0.0:3'".to_owned(), 0, "is valid"),
+        (open.to_owned(), 2, "--http 0.0.0.0:2, the peer port 0.0.0.0:1"),
+        (format!("{open}\npassword-file = 'locks.toml'"), 0, "is valid"),
+        (format!("{open}\nallow-unauthenticated-access = true"), 0, "is valid"),
+    ] {
+        fs::write(cluster.path("locks.toml"), format!("id = 1\ncluster = '1=127.0.0.1:1'\n{settings}"))
+            .unwrap();
+        cluster.expect("config check", code, expected);
+    }
 }
 
 #[test]

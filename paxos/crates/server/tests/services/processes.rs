@@ -120,9 +120,8 @@ impl Cluster {
     pub(crate) fn serve(&self, node: usize, flags: &str) -> String {
         let listen = self.listen(node);
         let http = self.http(node);
-        let name = self.program.file_name().unwrap().display();
         let ports = if self.is_secure {
-            format!("--tls-listen {listen} --tls-http {http} --tls-peer-name {name}-node")
+            format!("--tls-listen {listen} --tls-http {http}")
         } else {
             format!("--listen {listen} --http {http}")
         };
