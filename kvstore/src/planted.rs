@@ -23,6 +23,8 @@ pub(crate) enum Bug {
     LagIsNotLogged,
     /// Commands see a key until the leader's `TICK` has removed it.
     ExpiryAwaitsTick,
+    /// A node trusts its copy of the users, however old that is.
+    UsersLeaseNeverEnds,
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use crate::{
     backup::{self, Reader, Selection},
     platform::Startup,
     program::Result,
+    server::TABLE,
+    services::acl::{DEFAULT_USER, User},
     settings::size::Size,
 };
 
@@ -28,6 +30,7 @@ pub(super) fn load(config: &Config, opening: &mut Opening<'_>) -> Result<()> {
         startup.begin("saving the restored keys", 0);
         let keys: u64 = states.iter().map(|state| state.totals().keys).sum();
         prevent_eviction(config, &mut states);
+        admit_operator(config, &mut states);
         backup::begin_history(&mut states, config.platform.unix_time());
         backup::save_snapshots(snapshots, &member, states).map_err(Failure::error)?;
         tracing::info!(keys, "restored the backup");
@@ -100,6 +103,19 @@ fn with_states(
     };
     let kept = with_scratch_cache(config, config.value_engine()?, |cache| keep(read(cache)?));
     kept.map_err(|error| Cause::Values(config.data_dir.clone(), error))?
+}
+
+/// Gives the restored default user this node's password, if it has one.
+fn admit_operator(config: &Config, states: &mut [Store]) {
+    let password = &config.server.access.password.0;
+    let Some(first) = states.first_mut().filter(|_| !password.is_empty()) else { return };
+    let users = first.users().to_map();
+    let Some(stored) = users.get(DEFAULT_USER) else { return };
+    let mut user = User::from_stored(&TABLE.catalog, DEFAULT_USER, stored);
+    user.admit_operator(password);
+    if user.to_stored() != *stored {
+        first.restore_users([(DEFAULT_USER.into(), user.to_stored())].into());
+    }
 }
 
 /// Turns eviction off if the restored keys exceed the memory limit.

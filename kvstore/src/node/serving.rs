@@ -6,6 +6,7 @@ use futures_util::future::OptionFuture;
 use kvstore_engine::{Machine, NodeAddresses};
 use paxos::Read;
 use paxos_server::{Failure, admin::Stop, node::Starting};
+use paxos_transports::tcp::Keyring;
 
 use super::{
     config::Config,
@@ -22,6 +23,7 @@ use crate::{
     program::Result,
     resp::Limits,
     server::Server,
+    services::auth::GivenPassword,
     settings::{Settings, Tuning},
     values::ValueStore,
 };
@@ -36,6 +38,9 @@ pub(crate) struct Serving {
     sharding: Option<Sharding>,
     /// Whether the node knows where to look for other members.
     has_seeds: bool,
+    /// `None` without a data directory.
+    password: Option<GivenPassword>,
+    keyring: Option<Keyring>,
 }
 
 impl Serving {
@@ -72,6 +77,9 @@ impl Serving {
         let _ = cluster.node.set(starting.local.clone());
         server.attach(Arc::downgrade(&starting.node));
         services.notifier.set_feed(feed.clone());
+        if let Some(password) = &config.monitor_password {
+            services.auth.users.add_monitor(password);
+        }
         if config.derives_max_memory {
             services.quota.memory.derive_limit();
         }
@@ -86,7 +94,19 @@ impl Serving {
         }
         values.iter().for_each(|store| cluster.set_value_store(Arc::clone(store)));
         let sharding = Sharding::start(&config, starting, &server, feed, map)?;
-        Ok(Self { server, addresses, config, values, sharding, has_seeds: !starting.seeds.is_empty() })
+        let password = open_password(&config).await?;
+        services.auth.users.set_password_new(password.as_ref().is_some_and(GivenPassword::is_new));
+        let has_seeds = !starting.seeds.is_empty();
+        Ok(Self {
+            server,
+            addresses,
+            config,
+            values,
+            sharding,
+            has_seeds,
+            password,
+            keyring: starting.keyring.clone(),
+        })
     }
 
     /// Never returns.
@@ -109,7 +129,11 @@ impl Serving {
                     .await;
             local.request_stop(Stop::Repair(Failure::error(format!("node {node} must restart {why}"))));
         };
+        let is_settled = || self.keyring.as_ref().is_none_or(Keyring::is_settled);
+        let password =
+            self.password.as_ref().map(|it| it.apply(&services.auth, &*cluster.platform, is_settled));
         tokio::join!(
+            OptionFuture::from(password),
             shutdown,
             stranded,
             OptionFuture::from(self.values.clone().map(maintain)),
@@ -120,4 +144,14 @@ impl Serving {
             cluster.replicas.for_each(|replica| poison::log_suspects(replica.group().clone())),
         );
     }
+}
+
+async fn open_password(config: &Config) -> Result<Option<GivenPassword>> {
+    if !config.storage.is_durable() {
+        return Ok(None);
+    }
+    let directory = config.data_dir.clone();
+    let password = config.server.access.password.clone();
+    let opened = config.platform.blocking(move || GivenPassword::open(&directory, &password)).await;
+    Ok(Some(opened.map_err(Failure::error)?))
 }

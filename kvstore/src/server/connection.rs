@@ -166,6 +166,9 @@ impl<'a> Connection<'a> {
             Err(Failure::Dropped(Disconnect::Killed)) => {
                 tracing::info!(client, %peer, "disconnected by CLIENT KILL");
             }
+            Err(Failure::Dropped(Disconnect::Unverified)) => {
+                tracing::info!(client, %peer, "disconnected a subscriber, whose permissions cannot be verified");
+            }
             Err(Failure::Dropped(Disconnect::PushLimit)) => {
                 clients.push_limit_disconnects.increment();
                 tracing::warn!(client, %peer, "disconnected a client that does not keep up with its subscriptions");
@@ -188,6 +191,10 @@ impl<'a> Connection<'a> {
 
     /// The state of a running command takes several kilobytes, which an idle connection frees with its buffers.
     async fn run(&mut self) -> Result<(), Failure> {
+        let auth = &self.env.services.auth;
+        if !auth.users.lease.covers(Instant::now()) {
+            Box::pin(auth.prepare_login()).await;
+        }
         loop {
             self.socket.exchange(Some(0), pin!(self.session.handle.wakeup.notified())).await?;
             if let Some(reason) = self.session.handle.disconnect_reason() {
@@ -221,7 +228,9 @@ impl<'a> Connection<'a> {
                         self.socket.release_buffers();
                     }
                     // Invalidations precede the replies to the commands that were sent after their writes.
-                    handle.outbox.take(self.session.resp3, &mut self.socket.replies);
+                    if handle.outbox.bytes() > 0 {
+                        self.take_pushes().await?;
+                    }
                     let now = self.pipeline.begin_window(self.window.is_extended());
                     self.report_usage(now);
                 }
@@ -237,7 +246,7 @@ impl<'a> Connection<'a> {
                 shared.await;
             }
             let has_pushes =
-                !self.session.is_closed() && handle.outbox.take(self.session.resp3, &mut self.socket.replies);
+                handle.outbox.bytes() > 0 && !self.session.is_closed() && self.take_pushes().await?;
             let is_stalled = has_pushes || !is_done;
             if is_done && (self.session.is_closed() || self.socket.is_eof || is_drained) {
                 return Ok(ControlFlow::Break(self.socket.close().await?));
@@ -286,6 +295,19 @@ impl<'a> Connection<'a> {
                 self.pipeline.end();
             }
         }
+    }
+
+    /// Moves the queued push messages to the replies. Returns whether any did not fit.
+    async fn take_pushes(&mut self) -> Result<bool, Failure> {
+        let due = self.session.handle.outbox.bytes();
+        if !self.env.services.auth.release_pushes_to(&mut self.session).await {
+            // The client may have killed itself, and still gets that reply.
+            self.socket.try_flush()?;
+            return Err(Failure::Dropped(
+                self.session.handle.disconnect_reason().unwrap_or(Disconnect::Killed),
+            ));
+        }
+        Ok(self.session.handle.outbox.take(due, self.session.resp3, &mut self.socket.replies))
     }
 
     fn is_unauthenticated(&self) -> bool {
@@ -366,6 +388,7 @@ impl<'a> Connection<'a> {
             ..
         } = self;
         let Socket { stream, input, replies, .. } = socket;
+        pipeline.resume();
         let mut io = Io { env: *env, session, parser, input, replies, stream: &**stream };
         while *next < parser.len() && !io.session.is_closed() {
             if next.is_multiple_of(COMMANDS_PER_SLICE) {

@@ -10,8 +10,10 @@
 //! Groups are not ordered with respect to each other, so a batch covers one group. In a Redis Cluster it
 //! covers several: those clients split a pipeline by hash slot, and rely on no order between slots. A client
 //! can also ask for that.
+//!
+//! A change starts, and a reply with data is written, only under the node's lease on its users.
 
-use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, ops::ControlFlow, pin::pin, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Flags, Operation, Reply};
@@ -26,10 +28,12 @@ use super::{
     transaction::{Queued, Transaction},
 };
 use crate::{
+    cluster::Availability,
     coordinator::{Batch, Departure, Failure, Request, RequestError},
     net::Duplex,
     resp::{Args, Parser, write},
     services::{
+        auth::{guards_reply, guards_start},
         catalog::{CommandSpec, Traits},
         clients::{ConnectionState, ReplyBuffer, Session},
     },
@@ -82,6 +86,8 @@ struct Call {
     spec: &'static CommandSpec,
     /// Its position in the parser.
     position: usize,
+    /// The version of the users that allowed it, or an earlier one.
+    version: u64,
 }
 
 /// A reply that is not written yet.
@@ -117,6 +123,12 @@ pub(super) struct Pipeline {
     answered: usize,
     /// When the commands were read.
     started: Instant,
+    /// How long after `started` the lease on the users is known to last.
+    lease: Duration,
+    /// The node has had the lease since this pipeline last waited, so changes may start.
+    may_change: bool,
+    /// A command of this window has waited for the lease in vain, so the others do not wait.
+    has_missed_lease: bool,
     local: Local,
     handler_reply: BytesMut,
 }
@@ -133,6 +145,9 @@ impl Pipeline {
             transactions: VecDeque::new(),
             answered: 0,
             started: Instant::now(),
+            lease: Duration::ZERO,
+            may_change: false,
+            has_missed_lease: false,
             local: Local::default(),
             handler_reply: BytesMut::new(),
         }
@@ -141,8 +156,98 @@ impl Pipeline {
     /// Prepares for newly received commands, and returns the current time.
     pub(super) fn begin_window(&mut self, is_extended: bool) -> Instant {
         self.batch.begin_window(is_extended);
-        self.started = Instant::now();
+        self.has_missed_lease = false;
+        self.restart_clock();
         self.started
+    }
+
+    fn restart_clock(&mut self) {
+        self.started = Instant::now();
+        self.lease = Duration::ZERO;
+    }
+
+    /// Must be called after any wait for the client, which may have outlasted the lease.
+    pub(super) const fn resume(&mut self) {
+        self.may_change = false;
+    }
+
+    /// Whether the node has the lease on its users at this time after `started`.
+    #[inline]
+    fn is_leased(&mut self, elapsed: Duration, env: Env<'_>) -> bool {
+        elapsed < self.lease || {
+            self.lease = env.services.auth.users.lease.left(self.started);
+            elapsed < self.lease
+        }
+    }
+
+    /// Whether a reply that was complete at this time after `started` needs no further check.
+    #[inline]
+    fn is_released(&mut self, call: Call, elapsed: Duration, env: Env<'_>) -> bool {
+        self.is_leased(elapsed, env) && call.version == env.services.auth.users.version()
+    }
+
+    /// The result of a request, or an error reply if the client may no longer see it.
+    async fn release(
+        &mut self,
+        call: Call,
+        result: Result<Bytes, Failure>,
+        elapsed: Duration,
+        io: &mut Io<'_>,
+    ) -> Result<Bytes, Failure> {
+        let reply = result?;
+        let Err(error) = self.release_reply(call, &reply, elapsed, io).await else { return Ok(reply) };
+        let mut reply = BytesMut::new();
+        write::error(&mut reply, &self.local.retry.filter(error).to_string());
+        Ok(reply.freeze())
+    }
+
+    async fn release_reply(
+        &self,
+        call: Call,
+        reply: &[u8],
+        elapsed: Duration,
+        io: &mut Io<'_>,
+    ) -> HandlerResult {
+        // These reveal nothing, and an acknowledgment must not be lost needlessly.
+        if reply.is_empty() || reply == write::OK {
+            return Ok(());
+        }
+        let args = io.args(call.position);
+        io.env
+            .services
+            .auth
+            .release_reply(io.session, call.spec, args, call.version, self.started + elapsed)
+            .await
+    }
+
+    fn needs_lease_to_start(&self, spec: &CommandSpec, args: Args<'_>, env: Env<'_>) -> bool {
+        guards_start(spec, args)
+            && !(spec.traits.has(Traits::EXECUTES_QUEUE) && self.local.transaction.only_reads())
+            // A removed node can only redirect.
+            && env.cluster.availability.get() != Availability::Removed
+    }
+
+    /// Waits for the lease after the batch so far. `Break` has the result of [`push`](Self::push).
+    async fn await_lease(&mut self, spec: &CommandSpec, io: &mut Io<'_>) -> ControlFlow<bool, HandlerResult> {
+        // The retry guard must know of the earlier writes.
+        if !self.flush(io).await {
+            return ControlFlow::Break(false);
+        }
+        let env = io.env;
+        let limit = if self.has_missed_lease { Duration::ZERO } else { env.cluster.settings.request_timeout };
+        let Some(leased) = io.departure().race(pin!(env.services.auth.await_lease(limit))).await else {
+            return ControlFlow::Break(self.abandon(spec, io));
+        };
+        self.has_missed_lease |= leased.is_err();
+        ControlFlow::Continue(leased.map_err(|error| self.local.retry.filter(error)))
+    }
+
+    /// Rejects a command that has failed its checks. Returns true, like [`push`](Self::push).
+    fn deny(&mut self, spec: &CommandSpec, args: Args<'_>, error: RequestError, io: &mut Io<'_>) -> bool {
+        io.session.abort_if(error.retry_reason().is_some() && spec.sets_context(args));
+        let error = self.local.transaction.reject(spec, error);
+        self.reject(spec, error, io.env);
+        true
     }
 
     /// Frees the memory that a window has used, once all its commands are answered.
@@ -187,7 +292,6 @@ impl Pipeline {
         let env = io.env;
         let args = io.args(position);
         let Some(spec) = self.look_up(args, io) else { return true };
-        let call = Call { spec, position };
         let services = env.services;
 
         let mut allowed = Ok(());
@@ -203,11 +307,9 @@ impl Pipeline {
                 }
             }
         }
+        let mut call = Call { spec, position, version: services.auth.users.version() };
         if let Err(error) = allowed.and_then(|()| checks::check(env, io.session, spec, args)) {
-            io.session.abort_if(error.retry_reason().is_some() && spec.sets_context(args));
-            let error = self.local.transaction.reject(spec, error);
-            self.reject(spec, error, env);
-            return true;
+            return self.deny(spec, args, error, io);
         }
         if services.pause.is_on() && !spec.traits.has(Traits::NOT_PAUSED) {
             if !self.flush(io).await {
@@ -223,6 +325,7 @@ impl Pipeline {
                 io.session.close();
                 return true;
             }
+            self.may_change = false;
         }
         if self.local.transaction.queues(spec) {
             services.monitors.observe(io.session, spec, args);
@@ -231,6 +334,20 @@ impl Pipeline {
                 Err(error) => self.reject(spec, error, env),
             }
             return true;
+        }
+        if !self.may_change && self.needs_lease_to_start(spec, args, env) {
+            let mut allowed = Ok(());
+            if !self.is_leased(self.started.elapsed(), env) {
+                match Box::pin(self.await_lease(spec, io)).await {
+                    ControlFlow::Break(is_accepted) => return is_accepted,
+                    ControlFlow::Continue(leased) => allowed = leased,
+                }
+            }
+            self.may_change = allowed.is_ok();
+            call.version = services.auth.users.version();
+            if let Err(error) = allowed.and_then(|()| services.auth.users.check(io.session, spec, args)) {
+                return self.deny(spec, args, error, io);
+            }
         }
         if io.session.tracks_reads() {
             services.tracking.record_reads(io.session.id, spec.read_keys(args));
@@ -476,7 +593,10 @@ impl Pipeline {
         // The handler may have blocked, or shown the client a newer state.
         self.batch.expire_confirmations();
         if !self.local.pushes.is_empty() {
-            io.session.write(&mut io.replies.bytes, &std::mem::take(&mut self.local.pushes));
+            let pushes = std::mem::take(&mut self.local.pushes);
+            if Box::pin(io.env.services.auth.release_pushes_to(io.session)).await {
+                io.session.write(&mut io.replies.bytes, &pushes);
+            }
         }
         match result {
             Ok(()) => io.reply(&self.handler_reply),
@@ -493,13 +613,10 @@ impl Pipeline {
     }
 
     /// Runs a command on this node, and leaves its reply in `handler_reply`.
-    async fn call_handler(
-        &mut self,
-        Call { spec, position }: Call,
-        run: Run,
-        io: &mut Io<'_>,
-    ) -> HandlerResult {
+    async fn call_handler(&mut self, call: Call, run: Run, io: &mut Io<'_>) -> HandlerResult {
+        let Call { spec, position, version } = call;
         let env = io.env;
+        let auth = &env.services.auth;
         let args = io.args(position);
         let may_block = spec.flags.has(Flags::BLOCKING);
         // An invalidation must not overtake the value that it invalidates.
@@ -519,27 +636,34 @@ impl Pipeline {
         let socket = io.stream;
         let mut context =
             Context { env, session: io.session, local, socket, spec, args, subcommand: "", reply };
-        let result = match context.local.retry.check() {
+        let mut result = match context.local.retry.check() {
             Err(error) if !spec.flags.has(Flags::STALE) => Err(error),
             _ if forwards_pushes => tokio::select! {
                 biased;
                 result = context.call(run) => result,
-                () = handle.outbox.forward(resp3, io.replies, io.stream) => Ok(()),
+                () = handle.outbox.forward(resp3, io.replies, io.stream, || Box::pin(auth.release_pushes(&handle))) => Ok(()),
             },
             _ => context.call(run).await,
         };
         if may_block {
             // Time spent blocked is not latency.
-            self.started = Instant::now();
+            self.restart_clock();
         }
+        self.may_change = false;
         if spec.flags.has(Flags::WRITE) && spec.keys.is_none() {
             *self.local.written = (0..env.cluster.replicas.groups()).collect();
         }
         if spec.changes() && result.as_ref().err().is_none_or(RequestError::may_have_executed) {
             self.local.retry.record_write();
         }
-        let failed = result.is_err() || env.services.stats.count_if_error(&self.handler_reply);
         let elapsed = self.started.elapsed();
+        if result.is_ok() && guards_reply(spec, args) && !self.is_released(call, elapsed, env) {
+            result = Box::pin(self.release_reply(call, &self.handler_reply, elapsed, io)).await;
+        }
+        if version != auth.users.version() {
+            auth.review(io.session);
+        }
+        let failed = result.is_err() || env.services.stats.count_if_error(&self.handler_reply);
         env.services.metrics.commands[spec.index].count(failed, elapsed, 1);
         env.observe(io.session, spec, args, failed, elapsed);
         result
@@ -554,7 +678,7 @@ impl Pipeline {
             _ if self.answered > 0 => {}
             [Pending::Batched(call, group)] => {
                 let is_fast = call.spec.flags.has(Flags::FAST);
-                let result = match is_fast.then(|| self.batch.try_read(env.cluster, group)) {
+                let mut result = match is_fast.then(|| self.batch.try_read(env.cluster, group)) {
                     Some(Some(reply)) => Ok(reply),
                     _ => self.batch.submit_single(env.coordinator, io.departure(), group).await,
                 };
@@ -562,6 +686,9 @@ impl Pipeline {
                     self.local.retry.record_write();
                 }
                 let elapsed = self.started.elapsed();
+                if !self.is_released(call, elapsed, env) {
+                    result = Box::pin(self.release(call, result, elapsed, io)).await;
+                }
                 let failed = self.write_result(call, group, result, elapsed, io);
                 env.services.metrics.commands[call.spec.index].count(failed, elapsed, 1);
                 self.answered = 1;
@@ -580,6 +707,7 @@ impl Pipeline {
         self.answered = 0;
         self.read_keys = 0;
         self.only_group = None;
+        self.may_change = false;
         !io.session.is_closed()
     }
 
@@ -604,7 +732,7 @@ impl Pipeline {
                         elapsed = self.started.elapsed();
                     }
                     let is_interleaved = matches!(pending, Pending::Interleaved(..));
-                    let result = if is_interleaved {
+                    let mut result = if is_interleaved {
                         self.batch.next_interleaved(&*io.env.cluster.platform).await
                     } else {
                         self.batch.next_result(group)
@@ -614,6 +742,9 @@ impl Pipeline {
                         streak.count(env, elapsed);
                         self.run_handler(call, io).await;
                         continue;
+                    }
+                    if !self.is_released(call, elapsed, env) {
+                        result = Box::pin(self.release(call, result, elapsed, io)).await;
                     }
                     let outcome = (call.spec.index, self.write_result(call, group, result, elapsed, io));
                     if streak.outcome != outcome {

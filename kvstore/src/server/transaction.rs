@@ -98,6 +98,10 @@ impl Transaction {
         }
     }
 
+    pub(super) fn only_reads(&self) -> bool {
+        !self.has_writes && self.queued.iter().all(|queued| matches!(queued, Queued::Replicated(..)))
+    }
+
     /// The operands of the engine's `EXEC`: the number of watched keys, the database, name and revision of
     /// each, and the commands.
     pub(super) fn operands(&self) -> Vec<Bytes> {

@@ -102,7 +102,21 @@ mod tests {
             let kept = truncated(args);
             assert_eq!((kept.len(), &kept[31][..]), (32, &b"... (10 more arguments)"[..]));
         });
-        parsed("auth secret", |args| assert!(may_contain_password(args)));
-        parsed("Config set requirepass secret", |args| assert!(may_contain_password(args)));
+        for line in [
+            "auth secret",
+            "hello 3 auth ann secret",
+            "acl setuser ann >secret",
+            "migrate host 1 k 0 1 auth secret",
+            "sentinel set master auth-pass secret",
+            "Config set requirepass secret",
+            "config set timeout 1 masterauth secret",
+            "config set timeout requirepass secret",
+            "config set tls-key-file-pass secret",
+        ] {
+            parsed(line, |args| assert!(may_contain_password(args)));
+        }
+        for line in ["config set timeout 1 maxmemory 1gb", "config get *", "sentinel masters"] {
+            parsed(line, |args| assert!(!may_contain_password(args)));
+        }
     }
 }

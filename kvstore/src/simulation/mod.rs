@@ -11,6 +11,7 @@
 //! | `disturbances`, `incidents`, `poison`, `divergence` | the faults: those that pass by themselves, and those that an operator ends |
 //! | `ledger` | counters whose right values are known at every slot |
 //! | `archive`, `changes`, `monitor` | check restores, the change stream and the status |
+//! | `revocation` | checks that a deleted user's connections execute nothing |
 //! | `run` | one run, and its final checks |
 //! | `sharding` | a run in which a sharded cluster grows, loses a machine and shrinks |
 //! | `pipelines` | counts the round trips of long pipelines between distant nodes |
@@ -46,7 +47,7 @@
 //!
 //! The simulation replaces TCP, TLS, the log backends, the snapshot files, the blob engines and all threads. It
 //! does not run the command line, backup files, S3, the archive's expiry, a sharded service, imports, Pub/Sub,
-//! client tracking, ACLs, Sentinel, the cgroup's limit or earlier releases. Tests with real processes cover those.
+//! client tracking, ACL rules, Sentinel, the cgroup's limit or earlier releases. Tests with real processes cover those.
 
 mod archive;
 mod changes;
@@ -68,6 +69,7 @@ mod pipe;
 mod pipelines;
 mod plan;
 mod poison;
+mod revocation;
 mod run;
 mod service;
 mod sharding;

@@ -35,7 +35,7 @@ use super::{
     monitor,
     operator::eventually,
     plan::{Disturbance, FAULTS_FOR, Plan, Workload},
-    poison, sharding,
+    poison, revocation, sharding,
     world::{Record, World, pause},
 };
 use crate::{
@@ -125,10 +125,15 @@ async fn exercise(world: &Arc<World>) -> Result<(), String> {
             sleep(Duration::from_secs(1)).await;
         }
     };
+    let revoke = async {
+        let has_users = !plan.has(Feature::Service) && plan.clock_events.is_empty();
+        if has_users { revocation::check(cluster).await } else { pending().await }
+    };
     let checked = async {
         tokio::select! {
             biased;
             failed = ledger.work(cluster) => drop(failed?),
+            Err(violation) = Box::pin(revoke) => return Err(violation),
             ((), recovered) = async { tokio::join!(biased; start_members(cluster), inject_faults(cluster, &archive)) } => recovered?,
         }
         ledger.advance(cluster).await?;

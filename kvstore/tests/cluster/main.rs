@@ -19,6 +19,7 @@ mod flipped_bits;
 mod identity;
 mod load;
 mod own_files;
+mod passwords;
 #[cfg(all(target_os = "linux", feature = "wal", feature = "fjall"))]
 mod point_in_time;
 #[cfg(feature = "wal")]
@@ -30,6 +31,7 @@ mod restored_settings;
 mod sharding;
 mod threads;
 mod upgrade;
+mod users;
 #[cfg(all(feature = "wal", feature = "fjall"))]
 mod value_cache;
 #[cfg(feature = "wal")]

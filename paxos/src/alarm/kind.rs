@@ -156,6 +156,8 @@ kinds! {
     ClientLimit = "client_limit", Warning;
     /// Clients need no password, although they probably should.
     NoPassword = "no_password", Warning;
+    /// Clients can no longer log in with the node's password, which still protects its peer port.
+    StalePassword = "stale_password", Warning;
     /// For a program's own alarms.
     Application = "application", Warning;
 }

@@ -71,7 +71,7 @@ fn config(conversion: &Conversion) -> String {
     let mut text = String::from(
         "# Converted from a Redis configuration. 'kvstore config init FILE' lists all settings.\n\n\
          # This node's ID, and the peer addresses of all initial members: 1=host:port,2=host:port,...\n\
-         # No password covers the peer port. On other than loopback addresses, it needs tls-peers and tls-peer-name.\n\
+         # On other than loopback addresses, the peer port needs password-file or tls-peers.\n\
          id = 1\n\
          cluster = \"1=127.0.0.1:7101\"\n\
          data-dir = \"kvstore-data\"\n\n\

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use clap::Command;
 
 use super::{
@@ -58,7 +58,8 @@ impl Conversion {
                 conversion.record_loss(directive, &advice);
             }
         }
-        conversion.add_users(source);
+        conversion.add_users(source)?;
+        conversion.add_protection(source)?;
         Ok(conversion)
     }
 
@@ -105,13 +106,27 @@ impl Conversion {
         if yes_or_no(source, "cluster-enabled")? == Some(true) {
             self.set("cluster-mode", "yes");
         }
-        let has_default_user = source
-            .directives
-            .iter()
-            .any(|it| it.name == "user" && it.args.first().is_some_and(|name| name == DEFAULT_USER));
-        // Until `setup.redis` applies its rules, the default user may have full access without a password, so
-        // protected mode must be on.
-        self.set("protected-mode", yes_or_no(source, "protected-mode")?.unwrap_or(true) || has_default_user);
+        Ok(())
+    }
+
+    /// Opens the node to the network only if Redis was open, and uses certificates only where Redis did.
+    fn add_protection(&mut self, source: &Source) -> Result<()> {
+        let is_protected = yes_or_no(source, "protected-mode")?.unwrap_or(true);
+        // Until `setup.redis` has run, the default user has all permissions.
+        let is_restricted = self.commands.iter().any(|it| it.get(2).is_some_and(|name| name == DEFAULT_USER));
+        match self.password {
+            Some(_) => {}
+            None if is_protected || is_restricted => self.set("protected-mode", true),
+            None => self.set("allow-unauthenticated-access", true),
+        }
+        if self.settings.contains_key("tls-peers") {
+            return Ok(());
+        }
+        if self.settings.contains_key("tls-resp") {
+            self.set("tls-peers", "off");
+        } else {
+            self.settings.retain(|name, _| !name.starts_with("tls-"));
+        }
         Ok(())
     }
 
@@ -147,10 +162,11 @@ impl Conversion {
         let path = || source.resolve(&value).display().to_string();
         match (name, &*value.to_ascii_lowercase()) {
             ("tls-auth-clients", "optional") => return Err("client certificates are not requested".into()),
-            // See `add_listeners` and `add_users`.
+            // See `add_listeners`, `add_users` and `add_protection`.
             (
                 "bind" | "port" | "tls-port" | "tls-auth-clients" | "tls-replication" | "tls-cluster"
-                | "cluster-enabled" | "protected-mode" | "user" | "aclfile" | "acl-pubsub-default",
+                | "cluster-enabled" | "protected-mode" | "user" | "aclfile" | "acl-pubsub-default"
+                | "rename-command",
                 _,
             )
             | ("requirepass" | "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file", "") => {}
@@ -194,19 +210,55 @@ impl Conversion {
         Ok(())
     }
 
-    fn add_users(&mut self, source: &Source) {
+    /// The rules that deny the commands that `rename-command` has disabled or renamed.
+    fn denials(&mut self, source: &Source) -> Result<Vec<String>> {
+        let mut denials = Vec::new();
+        for directive in source.directives.iter().filter(|it| it.name == "rename-command") {
+            let place = &directive.place;
+            let [command, new_name] = &directive.args[..] else {
+                bail!("{place}: 'rename-command' needs a command and its new name");
+            };
+            if command.eq_ignore_ascii_case(new_name) {
+                continue;
+            }
+            let denial =
+                users::denial(command).map_err(|why| anyhow!("{place}: rename-command {command}: {why}"))?;
+            let Some(denial) = denial else {
+                self.omitted.insert(directive.name.clone());
+                continue;
+            };
+            let renamed = if new_name.is_empty() { "" } else { "the new name does not exist, and " };
+            self.record_loss(
+                directive,
+                &format!("{renamed}setup.redis gives all users '{denial}'; give it to later users too"),
+            );
+            denials.push(denial);
+        }
+        Ok(denials)
+    }
+
+    fn add_users(&mut self, source: &Source) -> Result<()> {
+        let denials = self.denials(source)?;
         let has_all_channels = source
             .last("acl-pubsub-default")
             .is_some_and(|it| it.value().eq_ignore_ascii_case("allchannels"));
         let mut definitions: Vec<_> = source.directives.iter().filter(|it| it.name == "user").collect();
         // The default user comes last, because its new rules may not allow the remaining commands.
         definitions.sort_by_key(|user| user.args.first().is_some_and(|name| name == DEFAULT_USER));
+        let mut has_default = false;
         for directive in definitions {
             let Some((name, rules)) = directive.args.split_first() else { continue };
-            let (rules, losses) = users::convert(rules, has_all_channels);
+            has_default = name == DEFAULT_USER;
+            let password = self.password.as_ref().filter(|_| has_default).map(|password| &*password.0);
+            let (rules, losses) = users::convert(rules, has_all_channels, &denials, password);
             losses.iter().for_each(|loss| self.record_loss(directive, loss));
             self.commands.push(["ACL", "SETUSER", name].map(String::from).into_iter().chain(rules).collect());
         }
+        if !has_default && !denials.is_empty() {
+            let command = ["ACL", "SETUSER", DEFAULT_USER].map(String::from);
+            self.commands.push(command.into_iter().chain(denials).collect());
+        }
+        Ok(())
     }
 }
 

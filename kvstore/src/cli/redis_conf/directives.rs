@@ -6,7 +6,7 @@ use kvstore_engine::glob::matches;
 use crate::settings::Setting;
 
 /// Directives that are not `CONFIG` settings, but that the conversion handles itself.
-const CONVERTED: &str = "aclfile bind include log-format loglevel sentinel user";
+const CONVERTED: &str = "aclfile bind include log-format loglevel rename-command sentinel user";
 
 /// Directives for Redis' files, its replication, its cluster bus, its process, and tuning.
 const NOT_NEEDED: &str = "active* always-show-logo aof[-_]* append* array-* auto-aof-* *cpulist cluster-* \
@@ -23,7 +23,6 @@ const NOT_NEEDED: &str = "active* always-show-logo aof[-_]* append* array-* auto
 #[rustfmt::skip]
 const UNSUPPORTED: &[(&str, Option<&str>, &str)] = &[
     ("replicaof slaveof", Some("no one"), "list the nodes in 'cluster'; copy the data from Redis with 'kvstore import'"),
-    ("rename-command", None, "the command stays available under its own name; deny it with ACL SETUSER USER -COMMAND"),
     ("loadmodule", None, "modules are not supported"),
     ("unixsocket", None, "there is no Unix socket; clients must use TCP"),
     ("daemonize", Some("no"), "the node runs in the foreground; use a service manager such as systemd"),

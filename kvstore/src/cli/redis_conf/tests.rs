@@ -45,7 +45,17 @@ fn redis_files_are_told_apart_from_mistyped_toml() {
 fn listeners_keep_their_addresses_and_their_protection() {
     for (text, expected) in [
         ("port 1\nport 7000", r#"protected-mode=true resp="0.0.0.0:7000""#),
-        ("bind 127.0.0.1 -::1\nprotected-mode no", r#"protected-mode=false resp="127.0.0.1:6379""#),
+        (
+            "bind 127.0.0.1 -::1\nprotected-mode no",
+            r#"allow-unauthenticated-access=true resp="127.0.0.1:6379""#,
+        ),
+        ("protected-mode no\nrequirepass s3cret", r#"resp="0.0.0.0:6379""#),
+        ("protected-mode no\nrename-command KEYS ''", r#"protected-mode=true resp="0.0.0.0:6379""#),
+        ("tls-cert-file /a.crt", r#"protected-mode=true resp="0.0.0.0:6379""#),
+        (
+            "requirepass s3cret\nport 0\ntls-port 6380\ntls-cert-file /a.crt",
+            r#"resp="off" tls-cert="/a.crt" tls-client-auth=true tls-peers="off" tls-resp="0.0.0.0:6380""#,
+        ),
         ("bind ::1 fd00::1", r#"protected-mode=true resp="[fd00::1]:6379""#),
         ("protected-mode no\nuser default off", r#"protected-mode=true resp="0.0.0.0:6379""#),
         (
@@ -64,12 +74,15 @@ fn every_directive_is_converted_omitted_or_listed() {
          databases 16\nunixsocket /run/redis.sock\nrename-command CONFIG s3cret\nmystery s3cret",
     );
     assert_eq!(conversion.settings["max-memory"].as_integer(), Some(2 << 30));
-    assert_eq!(commands(&conversion), ["CONFIG SET maxmemory-clients 10%", "CONFIG SET timeout 60"]);
+    assert_eq!(
+        commands(&conversion),
+        ["CONFIG SET maxmemory-clients 10%", "CONFIG SET timeout 60", "ACL SETUSER default -config"]
+    );
     assert_eq!(conversion.password.unwrap().0, "a \"b!");
     assert_eq!(Vec::from_iter(conversion.omitted), ["databases", "hz", "save"]);
     assert_eq!(conversion.losses.len(), 3);
     for (loss, expected) in
-        conversion.losses.iter().zip([":8: unixsocket: ", ":9: rename-command CONFIG: ", ":10: mystery: "])
+        conversion.losses.iter().zip([":8: unixsocket: ", ":10: mystery: ", ":9: rename-command CONFIG: "])
     {
         assert!(loss.contains(expected) && !loss.contains("s3cret"), "{loss}");
     }
@@ -91,6 +104,26 @@ fn users_never_gain_permissions() {
     );
     assert!(conversion.losses[0].contains("user ann: the rule '+graph.query' is dropped"));
     assert!(conversion.losses[1].contains("user bob: the user is disabled"));
+}
+
+#[test]
+fn hidden_commands_are_denied_to_every_user_and_selector() {
+    let hidden = "rename-command FLUSHALL ''\nrename-command debug ''\nrename-command SYNC s3cret\n";
+    assert_eq!(
+        commands(&convert(&format!("{hidden}user ann on nopass +@all (+@write)"))),
+        [
+            "ACL SETUSER ann reset on nopass resetchannels +@all -flushall -kv.backup \
+             \"(resetchannels -@all +@write -flushall -kv.backup)\"",
+            "ACL SETUSER default -flushall -kv.backup",
+        ]
+    );
+    let [default] = &commands(&convert(&format!("{hidden}requirepass a\nuser default on nopass +@all")))[..]
+    else {
+        panic!("expected one command");
+    };
+    assert!(
+        default.starts_with("ACL SETUSER default reset on #") && default.ends_with("-flushall -kv.backup")
+    );
 }
 
 #[test]
@@ -118,6 +151,8 @@ fn an_invalid_file_is_rejected_with_the_line_number() {
         (b"port\xc2\xa06379", "redis.conf:1: the line has a non-breaking space"),
         (b"port 70000", "redis.conf:1: 'port' must be a number"),
         (b"protected-mode maybe", "redis.conf:1: 'protected-mode' must be yes or no"),
+        (b"rename-command AUTH s3cret", "redis.conf:1: rename-command AUTH: no ACL rule can deny"),
+        (b"rename-command FLUSHALL", "redis.conf:1: 'rename-command' needs"),
         (b"aclfile missing", "redis.conf:1: cannot read missing"),
         (b"include redis.conf", "is there a cycle?"),
         (b"sentinel monitor primary db 6379 2", "a Sentinel's configuration"),

@@ -366,6 +366,13 @@ async fn backup(cx: &mut Context<'_>) -> HandlerResult {
         BackupError::Read(error) => cx.env.coordinator.explain(&Failure::Read(error)),
         BackupError::Busy => RequestError::Busy(error.to_string()),
     })?;
+    // The state may be newer than this node's users. A rescue must also work if no other node is left.
+    let auth = &cx.env.services.auth;
+    let allowed = auth.await_lease(cluster.settings.request_timeout).await;
+    allowed
+        .or_else(|error| if header.caveats.is_empty() { Err(error) } else { Ok(()) })
+        .and_then(|()| auth.users.check(cx.session, cx.spec, cx.args))
+        .inspect_err(|_| cx.session.handle.is_reading_backup.store(false, Relaxed))?;
     cx.local.backup = Some(stream);
     // The client reads the parts of a sharded cluster in turn, and one of release 0.2.5 sends no `WAIT` meanwhile.
     cx.session.handle.is_backup_due.store(cx.args.len() == 2, Relaxed);

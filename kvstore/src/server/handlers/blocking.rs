@@ -300,6 +300,12 @@ impl BlockingCall<'_> {
             Probe::Error(error) => return Err(error.into()),
             Probe::Elsewhere => return self.check_route(cx).map(|()| None),
         };
+        // The user may have lost its permissions while the client was blocked, without this node's knowledge.
+        let auth = &self.env.services.auth;
+        if !ready.is_empty() {
+            cx.while_connected(auth.await_lease(self.env.cluster.settings.request_timeout)).await??;
+            auth.users.check(cx.session, cx.spec, cx.args)?;
+        }
         let claim = ready.iter().enumerate().find_map(|(index, ready)| {
             Some((index, self.waiter.claim(cx.args.get(ready.position), ready.elements)?))
         });

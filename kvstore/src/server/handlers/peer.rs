@@ -23,7 +23,7 @@ use crate::{
     resp::{Args, excerpt, is, write},
     server::context::{Env, HandlerResult},
     services::{
-        auth::{RELOAD_USERS_REQUEST, USER_REQUEST},
+        auth::{NEWER_USERS_REQUEST, RELOAD_USERS_REQUEST, USER_REQUEST, offer_users},
         changes::FindHiddenKey,
         config::RELOAD_SETTINGS_REQUEST,
         pubsub::SUBSCRIPTIONS_REQUEST,
@@ -67,7 +67,8 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         OUT_OF_SYNC_REQUEST => write::simple(reply, &groups_out_of_sync(env.cluster).await),
         FUNCTIONS_REQUEST => offer_functions(&env.cluster.replicas, args.get(1), reply).await,
         RELOAD_SETTINGS_REQUEST => services.config.follow_change().await,
-        RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,
+        RELOAD_USERS_REQUEST => write::count(reply, services.auth.follow_change().await),
+        NEWER_USERS_REQUEST => offer_users(&services.auth.users, args.get(1), reply)?,
         USER_REQUEST => write::bulk(reply, services.auth.describe_user(args.get(1)).await?.as_bytes()),
         info::RESET_STATS_REQUEST => info::reset_stats(env),
         client_admin::COUNT_REQUEST => client_admin::count_matches(env, args.skip(1), reply)?,

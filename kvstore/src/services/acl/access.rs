@@ -1,11 +1,28 @@
 //! The user that a connection is authenticated as.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use kvstore_engine::ClusterVersion;
+use tokio::time::Instant;
 
 use super::user::{DEFAULT_USER, User};
-use crate::net::Login;
+
+/// A login that was checked against users that may have been outdated. It is checked again until they are current.
+#[derive(Clone)]
+pub(crate) struct Provisional {
+    pub(crate) name: String,
+    pub(crate) password: Vec<u8>,
+    pub(crate) at: Instant,
+}
+
+impl fmt::Debug for Provisional {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Provisional").field("name", &self.name).finish_non_exhaustive()
+    }
+}
 
 /// A connection's user, and what is derived from its rules.
 #[derive(Clone, Debug, Default)]
@@ -17,8 +34,9 @@ pub(crate) struct Access {
     pub(crate) has_all_channels: bool,
     /// The version of the node's users that `user` was taken from.
     pub(crate) version: u64,
-    /// Credentials that were accepted before the node had loaded its users, and must be checked again then.
-    pub(crate) provisional: Option<Login>,
+    /// The last such version in which the user had lost a permission.
+    pub(crate) narrowed_in: u64,
+    pub(crate) provisional: Option<Box<Provisional>>,
     grant: OnceLock<String>,
     legacy_grant: OnceLock<String>,
 }

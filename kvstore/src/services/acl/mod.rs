@@ -10,8 +10,8 @@ mod unsupported;
 mod user;
 
 pub(crate) use self::{
-    access::Access,
-    password::may_contain_password,
-    selector::Selector,
+    access::{Access, Provisional},
+    password::{hexadecimal_hash, may_contain_password},
+    selector::{ALL_KEYS, Selector},
     user::{DEFAULT_USER, User, join_selectors},
 };

@@ -2,13 +2,21 @@
 
 use sha2::{Digest as _, Sha256};
 
-use crate::resp::{Args, is};
+use crate::{
+    resp::{Args, is, number::hexadecimal},
+    settings::{Effect, Setting},
+};
 
 /// SHA-256 of a password.
 pub(super) type Hash = [u8; 32];
 
 pub(super) fn hash(password: &[u8]) -> Hash {
     Sha256::digest(password).into()
+}
+
+/// The hash as `ACL LIST` shows it.
+pub(crate) fn hexadecimal_hash(password: &str) -> String {
+    hexadecimal(&hash(password.as_bytes()))
 }
 
 /// Compares in constant time.
@@ -33,6 +41,12 @@ pub(super) fn parse(text: &str) -> Option<Hash> {
 /// Whether a command's arguments must be redacted in `MONITOR` and `SLOWLOG`.
 pub(crate) fn may_contain_password(args: Args<'_>) -> bool {
     let name = args.get(0);
-    let sets_password = || is(name, "CONFIG") && args.from(2).any(|arg| is(arg, "requirepass"));
-    ["AUTH", "HELLO", "ACL"].iter().any(|command| is(name, command)) || sets_password()
+    // A setting that only Redis has may be a secret, like `masterauth`. After a missing argument, so may any name.
+    let is_public =
+        |name| Setting::find(name).is_some_and(|setting| !matches!(setting.effect, Effect::Password));
+    let sets_password =
+        || !args.from(2).step_by(2).all(is_public) || args.from(2).any(|arg| is(arg, "requirepass"));
+    ["AUTH", "HELLO", "ACL", "MIGRATE"].iter().any(|command| is(name, command))
+        || is(name, "SENTINEL") && (is(args.get(1), "SET") || is(args.get(1), "CONFIG"))
+        || is(name, "CONFIG") && !is(args.get(1), "GET") && sets_password()
 }

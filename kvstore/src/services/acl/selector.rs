@@ -15,6 +15,8 @@ use crate::{
 
 pub(crate) const SYNTAX_ERROR: &str = "Syntax error";
 pub(crate) const UNKNOWN_NAME: &str = "Unknown command or category name in ACL";
+/// A command names no key but may return any, and the user cannot read all.
+pub(crate) const ALL_KEYS: Denied = Denied::Key(0);
 const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \
     not have any effect. Try 'resetkeys' to start with an empty list of patterns";
 const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid \
@@ -188,9 +190,27 @@ impl Selector {
         if !self.allows(spec.index, args.get(1)) {
             return Err(Denied::Command);
         }
+        if exports_keys(spec, args) && !self.patterns.allows_all_keys(Permission::READ) {
+            return Err(ALL_KEYS);
+        }
         let command = spec.resolved(args);
         let call = acl::call(&command, args);
         self.patterns.check(&call).and_then(|()| self.patterns.check_change_streams(&call))
+    }
+
+    /// Whether it allows everything that `other` does. Patterns are compared as text, so it may err toward false.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let has_key = |(pattern, required): &(String, Permission)| {
+            let mut matching = self.patterns.keys.iter().filter(|(own, _)| own == "*" || own == pattern);
+            matching.any(|(_, granted)| granted.includes(*required))
+        };
+        let has_argument = |(index, argument): &(usize, String)| {
+            self.allows(*index, argument.as_bytes()) || !other.allows(*index, argument.as_bytes())
+        };
+        self.commands.iter().zip(&other.commands).all(|(own, other)| own >= other)
+            && self.exceptions.iter().chain(&other.exceptions).all(has_argument)
+            && other.patterns.keys.iter().all(has_key)
+            && other.patterns.channels.iter().all(|name| self.patterns.allows_channel(name.as_bytes(), true))
     }
 
     /// Whether it allows all commands on all keys.
@@ -265,6 +285,15 @@ impl fmt::Display for Selector {
         let reset = if self.patterns.allows_all_channels() { "" } else { "resetchannels" };
         let parts = [self.keys(), reset.into(), self.channels(), self.commands()];
         f.write_str(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// Whether this is one of our commands whose reply has keys or values that its arguments do not name.
+fn exports_keys(spec: &CommandSpec, args: Args<'_>) -> bool {
+    match spec.name {
+        "kv.backup" | "kv.skip" | "kv.slots" => true,
+        "kv.member" => is(args.get(1), "diff"),
+        _ => false,
     }
 }
 

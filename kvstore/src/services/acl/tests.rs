@@ -1,7 +1,7 @@
 use kvstore_engine::acl::Denied;
 
 use super::{
-    selector::{SYNTAX_ERROR, UNKNOWN_NAME},
+    selector::{ALL_KEYS, SYNTAX_ERROR, UNKNOWN_NAME},
     user::*,
 };
 use crate::{resp::Parser, server::catalog};
@@ -150,4 +150,31 @@ fn mistyped_rules_are_rejected() {
     }
     assert_eq!(User::new(catalog(), 0).apply("#12"), Err(INVALID_HASH));
     assert!(user("~*").apply("~a").unwrap_err().contains("resetkeys"));
+}
+
+#[test]
+fn our_commands_that_return_any_key_need_the_right_to_read_all() {
+    for line in ["KV.BACKUP BEGIN", "KV.BACKUP NEXT", "KV.MEMBER DIFF", "KV.SKIP", "KV.SLOTS"] {
+        for rules in ["~shop:* +@all", "%W~* +@all", "~shop:* +@all (%R~* +get)"] {
+            assert_eq!(denied(&user(rules), line), Some(ALL_KEYS), "{rules}: {line}");
+        }
+        assert_eq!(denied(&user("%R~* +@admin"), line), None, "{line}");
+    }
+    assert_eq!(denied(&user("+@admin"), "KV.MEMBER LIST"), None);
+}
+
+#[test]
+fn a_user_includes_another_only_if_it_lacks_none_of_its_permissions() {
+    for (wider, narrower) in [
+        ("~* &* +@all", "~a &b +get (~c +set)"),
+        ("~a ~b +get", "~a +get"),
+        ("~a +get", "%R~a +get"),
+        ("&a &b", "&a"),
+        ("+config", "+config -config|set"),
+        ("+config|get +config|set", "+config|get"),
+        ("+get (~a +set)", "+get"),
+    ] {
+        assert!(user(wider).includes(&user(narrower)), "{wider}");
+        assert!(!user(narrower).includes(&user(wider)), "{narrower}");
+    }
 }

@@ -127,6 +127,31 @@ impl User {
         Ok(())
     }
 
+    /// Lets an operator log in with `password`, and restore any other permission.
+    pub(crate) fn admit_operator(&mut self, password: &str) {
+        self.is_enabled = true;
+        self.add_plain_password(password);
+        if !self.may_run_subcommand("acl", "setuser") {
+            self.root.apply("+acl|setuser").expect("the rule is valid");
+        }
+    }
+
+    /// Applies these rules, which deny commands, to all of its selectors.
+    pub(crate) fn restrict(&mut self, denials: &[String]) {
+        for selector in [&mut self.root].into_iter().chain(&mut self.selectors) {
+            denials.iter().for_each(|rule| _ = selector.apply(rule));
+        }
+    }
+
+    pub(crate) fn add_plain_password(&mut self, password: &str) {
+        self.add_password(password::hash(password.as_bytes()));
+    }
+
+    /// Whether this is one of its passwords, even if it is disabled.
+    pub(crate) fn has_password(&self, password: &str) -> bool {
+        self.passwords.contains(&password::hash(password.as_bytes()))
+    }
+
     fn add_password(&mut self, hash: Hash) {
         self.is_nopass = false;
         if !self.passwords.contains(&hash) {
@@ -153,6 +178,15 @@ impl User {
         let matches =
             self.passwords.iter().fold(false, |found, known| found | password::are_equal(known, &hash));
         self.is_enabled && (self.is_nopass || matches)
+    }
+
+    pub(crate) const fn is_nopass(&self) -> bool {
+        self.is_nopass
+    }
+
+    /// Whether it certainly has all permissions of `other`.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        other.all_selectors().all(|other| self.all_selectors().any(|own| own.includes(other)))
     }
 
     /// Whether it is enabled and needs no password.

@@ -2,33 +2,35 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use kvstore_engine::{ClusterVersion, Reply, op};
+use kvstore_engine::{ClusterVersion, Flags, Reply, op};
 use paxos::{
-    ReadError, Slot,
+    ProposeError, ReadError, Slot,
     alarm::AlarmKind,
     core::Standing,
     node::{GroupStatus, PoisonState, Read},
 };
+use tokio::time::Instant;
 
-use super::users::{Snapshot, Users};
+use super::{
+    revocation::{self, LeasedSlots},
+    users::{LOGIN_REQUIRED, Snapshot, Users},
+};
 use crate::{
-    cluster::{Cluster, LOCAL, Replica},
-    coordinator::{Caller, Coordinator, RequestError, invalid},
-    net::{Login, Secret, is_loopback},
-    resp::excerpt,
+    cluster::{Cluster, LOCAL, Replica, WriteError},
+    coordinator::{Caller, Coordinator, Failure, RequestError, invalid},
+    resp::{Args, excerpt},
     services::{
-        acl::{DEFAULT_USER, User, join_selectors},
+        acl::{DEFAULT_USER, Provisional, User, join_selectors},
         catalog::CommandSpec,
-        clients::{Clients, Session, SubscriptionKind},
+        clients::{ClientHandle, Clients, Disconnect, Session, SubscriptionKind},
         pubsub::PubSub,
     },
 };
 
-pub(crate) const RELOAD_USERS_REQUEST: &[u8] = b"reload-users";
 /// Takes a user's name. The reply is its rules, which are empty if there is no such user.
 pub(crate) const USER_REQUEST: &[u8] = b"user";
 
@@ -37,11 +39,19 @@ type Lookup = Option<Arc<User>>;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROVISIONAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a login waits for the lease. Without it, the login is provisional.
+const LOGIN_LEASE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Slows down password guessing over HTTP.
 const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
 
-const STALE_FLAG: &str = "--password-file is ignored because the cluster stores another password for the default \
-                          user; change that one with CONFIG SET requirepass";
+const STALE_PASSWORD: &str = "the default user no longer has the password that this node was started with, but that \
+    password still protects the peer port; put the current one into --password-file, and restart the nodes one at a time";
+const NOT_ENFORCED: RequestError = RequestError::Unknown(
+    "the change is stored, but too few nodes have confirmed it, so others may still use the old permissions; repeat it",
+);
+const WITHHELD: RequestError = RequestError::Unknown(
+    "the command may have been executed, but this node cannot confirm that the user may still see its reply",
+);
 
 #[derive(Debug)]
 pub(crate) struct Auth {
@@ -50,53 +60,57 @@ pub(crate) struct Auth {
     coordinator: Arc<Coordinator>,
     clients: Arc<Clients>,
     pubsub: Arc<PubSub>,
+    /// Held while new users are installed and the clients that they exclude are disconnected.
+    installing: Mutex<()>,
+    leased_slots: LeasedSlots,
 }
 
 impl Auth {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         users: Users,
         cluster: Arc<Cluster>,
         coordinator: Arc<Coordinator>,
         clients: Arc<Clients>,
         pubsub: Arc<PubSub>,
     ) -> Self {
-        Self { users, cluster, coordinator, clients, pubsub }
+        Self {
+            users,
+            cluster,
+            coordinator,
+            clients,
+            pubsub,
+            installing: Mutex::default(),
+            leased_slots: LeasedSlots::default(),
+        }
     }
 
-    /// Polls for changes of the users. Never returns.
+    /// Polls for changes of the users, and renews the lease on them. Never returns.
     pub(crate) async fn run(&self) {
-        let mut was_stale = false;
+        let install = |newer| self.install(|users| users.install(newer));
+        let verify =
+            || revocation::verify(&self.cluster, &self.users, &self.leased_slots, || self.refresh(), install);
+        tokio::join!(self.poll(), self.users.lease.maintain(verify));
+    }
+
+    async fn poll(&self) {
         loop {
             self.reload(LOCAL).await;
             let is_leader = || self.cluster.replicas.first().is_some_and(Replica::is_leader);
-            if self.users.has_initial_password() && self.users.revision() == 0 && is_leader() {
+            if self.users.password().is_some() && self.users.revision() == 0 && is_leader() {
                 // Stores the initial password. After a failure the next iteration retries.
-                let _ = self.set_user(DEFAULT_USER, &[]).await;
+                let _ = self.change_default(|_| {}).await;
             }
-            self.cluster.local().set_alarm(AlarmKind::NoPassword, self.warning());
-            let is_stale = self.users.is_password_file_stale();
-            if is_stale && !was_stale {
-                tracing::warn!("{STALE_FLAG}");
-            }
-            was_stale = is_stale;
+            let alarm = self.users.is_password_stale().then(|| STALE_PASSWORD.into());
+            self.cluster.local().set_alarm(AlarmKind::StalePassword, alarm);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// A warning if clients need no password although they probably should.
-    fn warning(&self) -> Option<String> {
-        let address = &self.cluster.settings.addresses.resp;
-        let problem = if !self.users.are_exposed() {
-            return None;
-        } else if self.users.has_initial_password() {
-            "--password-file has no effect because the cluster already stores users: clients need no password"
-                .to_owned()
-        } else if !self.users.are_protected() && !is_loopback(address) {
-            format!("anyone who can reach {address} has access without a password")
-        } else {
-            return None;
-        };
-        Some(format!("{problem}; set one for all nodes with: redis-cli ACL SETUSER default '>SECRET'"))
+    /// Answers [`RELOAD_USERS_REQUEST`](super::RELOAD_USERS_REQUEST): the revision that is in force after a refresh.
+    pub(crate) async fn follow_change(&self) -> u64 {
+        self.refresh().await;
+        let _installed = self.installing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.users.revision()
     }
 
     /// Loads every change that has been acknowledged on any node. Returns whether that succeeded.
@@ -106,7 +120,6 @@ impl Auth {
 
     /// Reloads the users if they have changed, and disconnects the clients that have lost their access.
     async fn reload(&self, read: Read) -> bool {
-        let version = self.users.version();
         // After a start the local replica may be outdated or empty, so the first read is linearizable.
         let known = self.users.are_known().then(|| self.users.revision());
         let read = match known {
@@ -115,7 +128,7 @@ impl Auth {
             Some(_) => read,
         };
         match self.read_users(read, known).await {
-            Ok(Some(snapshot)) => self.users.install(snapshot),
+            Ok(Some(snapshot)) => self.install(|users| users.install(snapshot)),
             Ok(None) => {}
             Err(_) => {
                 // The other groups of a sharded cluster serve without the first group's majority.
@@ -125,15 +138,90 @@ impl Auth {
                     && self.has_state(&first.status().await)
                     && let Ok(Some(last_known)) = self.read_users(LOCAL, None).await
                 {
-                    self.users.install(last_known);
+                    self.install(|users| users.install(last_known));
                 }
                 return false;
             }
         }
+        true
+    }
+
+    fn install(&self, change: impl FnOnce(&Users)) {
+        let _installing = self.installing.lock().unwrap_or_else(PoisonError::into_inner);
+        let version = self.users.version();
+        change(&self.users);
         if version != self.users.version() {
             self.clients.kill(|session| !self.may_stay_connected(session));
         }
-        true
+    }
+
+    /// Waits for the lease, before a command that [needs it](super::guards_start) is checked again and starts.
+    pub(crate) async fn await_lease(&self, limit: Duration) -> Result<(), RequestError> {
+        if self.users.lease.wait(Instant::now(), limit).await {
+            return Ok(());
+        }
+        Err(self.coordinator.explain(&Failure::Write(WriteError::Proposal(ProposeError::Expired))))
+    }
+
+    /// Gives the lease a moment to arrive, if there is a leader to ask.
+    pub(crate) async fn prepare_login(&self) {
+        if self.users.are_known()
+            && self.cluster.replicas.first().is_some_and(|first| first.leader().is_some())
+        {
+            self.users.lease.wait(Instant::now(), LOGIN_LEASE_TIMEOUT).await;
+        }
+    }
+
+    /// Decides whether a client gets a reply that [needs the lease](super::guards_reply) and was complete `at` that
+    /// instant. The command was allowed at that `version` of the users.
+    pub(crate) async fn release_reply(
+        &self,
+        session: &mut Session,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        version: u64,
+        at: Instant,
+    ) -> Result<(), RequestError> {
+        let lease = &self.users.lease;
+        let limit = self.cluster.settings.request_timeout.saturating_sub(at.elapsed());
+        // Bounded reads continue on a node that is cut off.
+        let is_current = lease.covers(at)
+            || session.max_staleness.is_some() && self.leased_slots.are_current(&self.cluster).await
+            || lease.wait(at, limit).await;
+        let checked = if is_current {
+            self.users.check_again(session, spec, args, version)
+        } else {
+            Err(self.coordinator.explain(&Failure::Read(ReadError::Expired)))
+        };
+        checked.map_err(|error| if spec.resolved(args).flags.has(Flags::READONLY) { error } else { WITHHELD })
+    }
+
+    /// Whether a client gets the push messages that are queued for it now. If not, it is disconnected.
+    pub(crate) async fn release_pushes(&self, client: &ClientHandle) -> bool {
+        let limit = self.cluster.settings.request_timeout;
+        if !client.is_public && !self.users.lease.wait(Instant::now(), limit).await {
+            client.disconnect(Disconnect::Unverified);
+        }
+        // The new users may be visible before the clients that they exclude are disconnected.
+        drop(self.installing.lock());
+        client.disconnect_reason().is_none()
+    }
+
+    /// Like [`release_pushes`](Self::release_pushes), for a client whose login may be provisional.
+    pub(crate) async fn release_pushes_to(&self, session: &mut Session) -> bool {
+        let is_released = self.release_pushes(&session.handle).await;
+        if is_released && session.access.provisional.is_some() && !self.users.update_access(session) {
+            session.handle.disconnect(Disconnect::Killed);
+            return false;
+        }
+        is_released
+    }
+
+    /// Disconnects a client that may have subscribed while the users changed, too late to be noticed.
+    pub(crate) fn review(&self, session: &Session) {
+        if !self.may_stay_connected(session) {
+            session.handle.disconnect(Disconnect::Killed);
+        }
     }
 
     /// Whether the first group's replica may refuse reads until an operator can log in, and has applied all that it can.
@@ -155,18 +243,17 @@ impl Auth {
             let users = machine.store().users();
             (Some(users.revision()) != known).then(|| (users.revision(), users.to_map()))
         });
-        Ok(stored.await?.map(|(revision, users)| {
-            let parse = |(name, rules): (String, String)| {
-                let user = User::from_stored(self.users.catalog, &name, &rules);
-                (name, Arc::new(user))
-            };
-            Snapshot { revision, users: users.into_iter().map(parse).collect() }
-        }))
+        Ok(stored.await?.map(|(revision, users)| Snapshot::parse(self.users.catalog, revision, users)))
     }
 
-    /// Whether a client's user still exists and is allowed all of the client's subscriptions.
+    /// Whether a client's user still exists and is allowed all push messages that the client has asked for.
     fn may_stay_connected(&self, session: &Session) -> bool {
         let Some(user) = self.users.user_of(&session.access) else { return false };
+        let may_monitor = || self.users.catalog.find(b"monitor").is_some_and(|monitor| user.may_run(monitor));
+        let has_lost_rights = || session.access.user.as_ref().is_some_and(|(_, old)| !user.includes(old));
+        if session.is_monitor && !may_monitor() || session.tracking.is_some() && has_lost_rights() {
+            return false;
+        }
         let is_allowed = |kind: &SubscriptionKind| {
             let names = self.pubsub.local.of_client(session.id, *kind);
             names.iter().all(|name| user.may_subscribe(name, *kind == SubscriptionKind::Pattern))
@@ -185,12 +272,13 @@ impl Auth {
     ) -> Result<(), RequestError> {
         let name = str::from_utf8(name).map_or(name, |name| self.users.resolve(name, password).as_bytes());
         if !self.users.are_known()
-            && let (Ok(name), Ok(password)) = (str::from_utf8(name), str::from_utf8(password))
+            && let Ok(name) = str::from_utf8(name)
             && let Some(Some(user)) = self.provisional_user(name).await
-            && user.accepts(password.as_bytes())
+            && user.accepts(password)
         {
             // An operator must be able to ask a node without a majority what is wrong.
-            session.access.provisional = Some(Login { user: name.into(), secret: Secret(password.into()) });
+            let login = Provisional { name: name.into(), password: password.into(), at: Instant::now() };
+            session.access.provisional = Some(Box::new(login));
             return Ok(());
         }
         self.users.wait_until_known(self.cluster.settings.request_timeout).await;
@@ -200,6 +288,7 @@ impl Auth {
         }
         let delays = self.users.delays(session);
         tokio::time::sleep(delays.of_all).await;
+        self.prepare_login().await;
         let name = String::from_utf8_lossy(name);
         // Another node may have just created the user or changed the password.
         let is_current = self.users.accept(&name, password) || self.refresh().await;
@@ -222,10 +311,10 @@ impl Auth {
             return Ok(());
         }
         let login = session.access.provisional.as_ref();
-        let (name, password) = login.map_or((DEFAULT_USER, ""), |login| (&login.user, &login.secret.0));
+        let (name, password) = login.map_or((DEFAULT_USER, &[][..]), |login| (&login.name, &login.password));
         match self.provisional_user(name).await {
-            Some(Some(user)) if user.accepts(password.as_bytes()) && user.may_run(spec) => Ok(()),
-            Some(_) => Err(RequestError::NoAuth("Authentication required.")),
+            Some(Some(user)) if user.accepts(password) && user.may_run(spec) => Ok(()),
+            Some(_) => Err(LOGIN_REQUIRED),
             // Such a node has no data to report on, and clients need `INFO` to see that it is loading.
             None if spec.name == "info" => Ok(()),
             // It may have missed the first password, just as another node may have missed a new one.
@@ -254,15 +343,20 @@ impl Auth {
     /// Looks up a user on this node, or else on another; `None` if none of them can tell.
     async fn find_user(&self, name: &str) -> Option<Lookup> {
         match self.local_user(name).await {
-            None => self.remote_user(name).await,
+            None => Some(self.remote_user(name).await?.map(|user| self.in_force(name, user))),
             user => user,
         }
+    }
+
+    fn in_force(&self, name: &str, stored: Arc<User>) -> Arc<User> {
+        if name == DEFAULT_USER { self.users.default_in_force(&stored) } else { stored }
     }
 
     /// Whether these credentials give access to the HTTP routes that need it: the user must be allowed
     /// `INFO`. A request without credentials counts as the default user's.
     /// `None` if the users cannot be determined.
     pub(crate) async fn allows_http(&self, credentials: Option<(&str, &str)>) -> Option<bool> {
+        self.prepare_login().await;
         let (name, password) = credentials.unwrap_or((DEFAULT_USER, ""));
         let user = self.find_user(self.users.resolve(name, password.as_bytes())).await?;
         let Some(user) = user.filter(|user| user.accepts(password.as_bytes())) else {
@@ -287,8 +381,8 @@ impl Auth {
         let has_state = self.has_state(&status);
         // A removed node never catches up, so its last state is the best that it will have.
         let has_left = status.replica.standing == Standing::Removed && status.applied > Slot::ZERO;
-        (has_state || has_left || stored.revision > 0 || self.users.has_initial_password())
-            .then(|| self.users.with_default(stored).users.remove(name))
+        (has_state || has_left || stored.revision > 0 || self.users.password().is_some())
+            .then(|| self.users.with_default(stored).users.remove(name).map(|user| self.in_force(name, user)))
     }
 
     /// Whether a member's replica has applied everything that it knows to be chosen.
@@ -311,7 +405,7 @@ impl Auth {
             async { matches!(self.read_users(LOCAL, None).await, Ok(Some(it)) if it.revision == 0) };
         self.has_kept_disk(&status)
             && status.applied >= status.replica.chosen
-            && !self.users.has_initial_password()
+            && self.users.password().is_none()
             && tokio::time::timeout(PROVISIONAL_TIMEOUT, Box::pin(has_no_users)).await.unwrap_or_default()
     }
 
@@ -347,6 +441,7 @@ impl Auth {
                 excerpt(open.as_bytes())
             ));
         }
+        let has_nopass = rules.iter().any(|rule| rule.eq_ignore_ascii_case("nopass"));
         let change = |users: &BTreeMap<String, Arc<User>>| {
             // Older nodes would drop the ID when they change the user.
             let id = if self.cluster.version.active() < ClusterVersion::V4 { 0 } else { fastrand::u64(1..) };
@@ -358,9 +453,63 @@ impl Auth {
                 user.apply(rule)
                     .map_err(|reason| invalid!("Error in ACL SETUSER modifier '{quoted}': {reason}"))?;
             }
+            if name == DEFAULT_USER && has_nopass && user.is_nopass() && self.users.password().is_some() {
+                return Err(invalid!(
+                    "this node was started with a password, so the default user needs one; restart the nodes \
+                     without it first"
+                ));
+            }
             Ok(vec![(name.to_owned(), user.to_stored())])
         };
-        self.change_users(change).await.map(drop)
+        let (_, revision) = self.change_users(change).await?;
+        self.enforce(revision).await
+    }
+
+    /// Gives the default user the node's [new password](super::given).
+    pub(super) async fn store_given_password(&self) -> Result<(), RequestError> {
+        let Some(password) = self.users.password() else { return Ok(()) };
+        let revision = self.change_default(|user| user.admit_operator(password)).await?;
+        if self.follow_change().await < revision {
+            return Err(NOT_ENFORCED);
+        }
+        self.install(|users| users.set_password_new(false));
+        tracing::info!(
+            "the default user now has this node's new password, is enabled and may run ACL SETUSER"
+        );
+        Ok(())
+    }
+
+    /// Removes these hashes from the default user, unless an operator has replaced the node's password meanwhile.
+    pub(super) async fn remove_replaced_passwords(
+        &self,
+        hashes: &BTreeSet<String>,
+    ) -> Result<(), RequestError> {
+        let remove = |user: &mut User| {
+            if self.users.password().is_some_and(|password| user.has_password(password)) {
+                hashes.iter().for_each(|hash| _ = user.apply(&format!("!{hash}")));
+            }
+        };
+        self.change_default(remove).await.map(drop)
+    }
+
+    /// Stores the default user if it is new or `change` changes it. Returns the revision of the users.
+    async fn change_default(&self, change: impl Fn(&mut User)) -> Result<u64, RequestError> {
+        let is_new = self.users.revision() == 0;
+        let change = |users: &BTreeMap<String, Arc<User>>| {
+            let changed = users.get(DEFAULT_USER).and_then(|stored| {
+                let mut user = User::clone(stored);
+                change(&mut user);
+                (is_new || user != **stored).then(|| (DEFAULT_USER.to_owned(), user.to_stored()))
+            });
+            Ok(changed.into_iter().collect())
+        };
+        Ok(self.change_users(change).await?.1)
+    }
+
+    /// Returns once no node serves with users older than `revision`.
+    async fn enforce(&self, revision: u64) -> Result<(), RequestError> {
+        let is_enforced = revocation::enforce(&self.cluster, revision, || self.follow_change()).await;
+        if is_enforced { Ok(()) } else { Err(NOT_ENFORCED) }
     }
 
     /// Deletes users on all nodes; returns how many of them existed.
@@ -375,29 +524,29 @@ impl Auth {
                 .map(|name| (name.clone(), String::new()))
                 .collect())
         };
-        let deleted = self.change_users(change).await?;
-        // The reload disconnects these clients too, unless it failed.
-        self.clients.kill(|session| names.contains(session.access.name()));
-        Ok(deleted)
+        let (deleted, revision) = self.change_users(change).await?;
+        // Even if none existed: this may repeat a deletion that too few nodes have confirmed.
+        self.enforce(revision).await.map(|()| deleted)
     }
 
     /// Stores the names and rules that `change` derives from the current users, where empty rules delete a
-    /// user, and reloads this node's copy. Returns how many users `change` returned.
+    /// user. Returns how many users `change` returned, and the revision that has them.
     async fn change_users(
         &self,
         change: impl Fn(&BTreeMap<String, Arc<User>>) -> Result<Vec<(String, String)>, RequestError>,
-    ) -> Result<usize, RequestError> {
+    ) -> Result<(usize, u64), RequestError> {
         self.coordinator.require("acl", &op::CHANGE_USERS).await?;
         // Compare-and-swap on the revision: other clients may change users concurrently.
         for _ in 0..10 {
-            self.refresh().await;
-            let known = self.users.snapshot();
+            let stored = self.read_users(Read::Linearizable, None).await;
+            let stored = stored.map_err(|error| self.coordinator.explain(&Failure::Read(error)))?;
+            let known = self.users.with_default(stored.unwrap_or_default());
             let mut changes = change(&known.users)?;
             let count = changes.len();
             if count == 0 {
-                return Ok(0);
+                return Ok((0, known.revision));
             }
-            // `--password-file` applies only until a user is stored, so store the default user now too.
+            // Once a user is stored, a default user that is not stored has no password.
             if known.revision == 0
                 && changes.iter().all(|(name, _)| name != DEFAULT_USER)
                 && let Some(user) = known.users.get(DEFAULT_USER)
@@ -414,16 +563,10 @@ impl Auth {
                 .await
                 .map_err(|failure| self.coordinator.explain(&failure))?;
             match Reply::of(&reply) {
-                Reply::Integer(1) => {}
+                Reply::Integer(1) => return Ok((count, known.revision + 1)),
                 Reply::Error(error) => return Err(error.into()),
-                _ => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                    continue;
-                }
+                _ => tokio::time::sleep(Duration::from_millis(20)).await,
             }
-            // A node that misses the request finds the change with its next poll.
-            let _ = tokio::join!(self.refresh(), self.cluster.calls.call_all(&[RELOAD_USERS_REQUEST]));
-            return Ok(count);
         }
         Err(invalid!("the users are being changed concurrently; try again"))
     }

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -14,16 +14,17 @@ use paxos::metrics::Counter;
 use tokio::time::Instant;
 
 use super::{
+    lease::Lease,
     log::Log,
     throttle::{Delays, Throttle},
 };
 use crate::{
     coordinator::{RequestError, invalid},
-    net::{Login, Secret},
+    net::Secret,
     resp::Args,
     services::{
-        acl::{Access, DEFAULT_USER, User},
-        catalog::{Catalog, CommandSpec},
+        acl::{ALL_KEYS, Access, DEFAULT_USER, Provisional, User},
+        catalog::{Catalog, CommandSpec, Traits},
         clients::Session,
     },
     settings::Tuned,
@@ -32,22 +33,34 @@ use crate::{
 /// The user of `--monitor-password-file`. It is never stored, so it needs no majority and is in no backup.
 const MONITOR_USER: &str = "(monitor)";
 
+pub(super) const LOGIN_REQUIRED: RequestError = RequestError::NoAuth("Authentication required.");
+const USER_REMOVED: RequestError = RequestError::NoAuth("this user has been removed");
+
 /// The users as this node knows them, and its record of denied access.
 #[derive(Debug)]
 pub(crate) struct Users {
     pub(crate) catalog: &'static Catalog,
     /// Incremented under the write lock of `current` whenever that changes; 0 until the users are loaded.
     version: AtomicU64,
-    current: RwLock<Snapshot>,
+    current: RwLock<Current>,
+    pub(crate) lease: Lease,
     throttle: Mutex<Throttle>,
     pub(crate) log: Log,
     pub(crate) failed_logins: Counter,
-    /// The default user with the password of `--password-file`, in force until the cluster stores a user.
-    initial: Option<Arc<User>>,
-    initial_password: Secret,
+    /// The password that the node was started with.
+    password: Option<Secret>,
+    /// That password is [new](super::given), and not stored yet.
+    is_password_new: AtomicBool,
     /// [`MONITOR_USER`], if the node has that flag.
     monitor: OnceLock<Arc<User>>,
     pub(crate) protected_mode: bool,
+}
+
+#[derive(Debug, Default)]
+struct Current {
+    /// With the default user that is [in force](Users::default_in_force).
+    snapshot: Snapshot,
+    stored_default: Option<Arc<User>>,
 }
 
 /// All users at one revision.
@@ -58,15 +71,25 @@ pub(crate) struct Snapshot {
     pub(crate) users: BTreeMap<String, Arc<User>>,
 }
 
+impl Snapshot {
+    /// `users` has the names and their stored rules.
+    pub(super) fn parse(catalog: &'static Catalog, revision: u64, users: BTreeMap<String, String>) -> Self {
+        let parse = |(name, rules): (String, String)| {
+            let user = User::from_stored(catalog, &name, &rules);
+            (name, Arc::new(user))
+        };
+        Self { revision, users: users.into_iter().map(parse).collect() }
+    }
+}
+
 impl Users {
-    /// `password`, unless empty, is that of the default user of a new cluster.
+    /// `password`, unless empty, is the one that the node was started with.
     pub(crate) fn new(
         catalog: &'static Catalog,
         password: &Secret,
         protected_mode: bool,
         log_entries: Tuned,
     ) -> Self {
-        let initial = (!password.0.is_empty()).then(|| Arc::new(User::initial(catalog, Some(&password.0))));
         Self {
             catalog,
             version: AtomicU64::default(),
@@ -74,8 +97,9 @@ impl Users {
             throttle: Mutex::default(),
             log: Log::new(log_entries),
             failed_logins: Counter::default(),
-            initial,
-            initial_password: password.clone(),
+            lease: Lease::new(),
+            password: (!password.0.is_empty()).then(|| password.clone()),
+            is_password_new: AtomicBool::default(),
             monitor: OnceLock::new(),
             protected_mode,
         }
@@ -108,16 +132,24 @@ impl Users {
         RequestError::Loading("this node has not loaded its users yet".into())
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Snapshot> {
+    fn read(&self) -> RwLockReadGuard<'_, Current> {
         self.current.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot {
-        self.read().clone()
+        self.read().snapshot.clone()
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but without the effects of this node's password.
+    pub(super) fn stored(&self) -> Snapshot {
+        let current = self.read();
+        let mut snapshot = current.snapshot.clone();
+        snapshot.users.extend(current.stored_default.clone().map(|user| (DEFAULT_USER.into(), user)));
+        snapshot
     }
 
     pub(crate) fn revision(&self) -> u64 {
-        self.read().revision
+        self.read().snapshot.revision
     }
 
     pub(crate) fn version(&self) -> u64 {
@@ -125,25 +157,52 @@ impl Users {
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<Arc<User>> {
-        self.monitor(name).or_else(|| self.read().users.get(name).cloned())
+        self.monitor(name).or_else(|| self.read().snapshot.users.get(name).cloned())
     }
 
     /// Adopts `snapshot` unless it is outdated: concurrent refreshes can finish in any order.
     pub(crate) fn install(&self, snapshot: Snapshot) {
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
-        if self.are_known() && snapshot.revision <= current.revision {
+        if self.are_known() && snapshot.revision <= current.snapshot.revision {
             return;
         }
-        *current = self.with_default(snapshot);
-        self.version.fetch_add(1, Relaxed);
+        current.snapshot = self.with_default(snapshot);
+        current.stored_default = current.snapshot.users.get(DEFAULT_USER).cloned();
+        self.derive_default(&mut current);
+    }
+
+    fn derive_default(&self, current: &mut Current) {
+        if let Some(stored) = &current.stored_default {
+            current.snapshot.users.insert(DEFAULT_USER.into(), self.default_in_force(stored));
+            self.version.fetch_add(1, Relaxed);
+        }
     }
 
     /// Adds the default user if the cluster has not stored it.
     pub(crate) fn with_default(&self, mut snapshot: Snapshot) -> Snapshot {
-        let initial = self.initial.clone().filter(|_| snapshot.revision == 0);
-        let default = || initial.unwrap_or_else(|| Arc::new(User::initial(self.catalog, None)));
+        let password = self.password().filter(|_| snapshot.revision == 0);
+        let default = || Arc::new(User::initial(self.catalog, password));
         snapshot.users.entry(DEFAULT_USER.into()).or_insert_with(default);
         snapshot
+    }
+
+    /// A node with a password serves no anonymous client, and accepts a new password before that is stored.
+    pub(super) fn default_in_force(&self, stored: &Arc<User>) -> Arc<User> {
+        let Some(password) = self.password() else { return Arc::clone(stored) };
+        let mut user = User::clone(stored);
+        if self.is_password_new.load(Relaxed) {
+            user.admit_operator(password);
+        } else if user.is_nopass() {
+            user.add_plain_password(password);
+        }
+        Arc::new(user)
+    }
+
+    pub(crate) fn set_password_new(&self, is_new: bool) {
+        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        if self.is_password_new.swap(is_new, Relaxed) != is_new {
+            self.derive_default(&mut current);
+        }
     }
 
     /// Whether the users have been loaded since the node started.
@@ -159,15 +218,15 @@ impl Users {
         }
     }
 
-    /// Whether the node was started with `--password-file`.
-    pub(crate) const fn has_initial_password(&self) -> bool {
-        self.initial.is_some()
+    /// The password that the node was started with.
+    pub(super) fn password(&self) -> Option<&str> {
+        self.password.as_ref().map(|password| &*password.0)
     }
 
-    /// Whether the node was started with a `--password-file` that the default user does not accept.
-    pub(crate) fn is_password_file_stale(&self) -> bool {
-        let rejects = |user: Arc<User>| !user.accepts(self.initial_password.0.as_bytes());
-        self.has_initial_password() && self.find(DEFAULT_USER).is_some_and(rejects)
+    /// Whether the default user lacks the password that the node was started with.
+    pub(super) fn is_password_stale(&self) -> bool {
+        let both = self.password().zip(self.find(DEFAULT_USER));
+        both.is_some_and(|(password, user)| !user.has_password(password))
     }
 
     /// Whether clients are the default user without a password.
@@ -197,12 +256,14 @@ impl Users {
 
     /// Authenticates the connection; returns whether the credentials are valid.
     pub(crate) fn authenticate(&self, session: &mut Session, name: &str, password: &[u8]) -> bool {
+        let provisional = self.unless_leased(name, password);
         let version = self.version();
         let user = self.find(name).filter(|user| user.accepts(password) && !self.rejects_remote(session));
         let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(user) = user {
             throttle.record_success(session.endpoints.peer.ip());
             session.access = Access::of(Some((name.into(), user)), version);
+            session.access.provisional = provisional;
             return true;
         }
         throttle.record_failure(session.endpoints.peer.ip(), name, password);
@@ -210,6 +271,13 @@ impl Users {
         self.failed_logins.increment();
         self.log.record(&session.describe(self.catalog), "auth", b"AUTH", name);
         false
+    }
+
+    /// What a connection keeps of a login that is checked now, if the users may be outdated.
+    pub(super) fn unless_leased(&self, name: &str, password: &[u8]) -> Option<Box<Provisional>> {
+        let at = Instant::now();
+        let provisional = || Provisional { name: name.into(), password: password.into(), at };
+        (!self.lease.covers(at)).then(|| Box::new(provisional()))
     }
 
     /// Whether the connection has yet to authenticate.
@@ -224,7 +292,7 @@ impl Users {
         if session.access.user.is_some() || session.access.provisional.is_some() {
             return false;
         }
-        if self.are_known() { !self.default_needs_no_password() } else { self.has_initial_password() }
+        if self.are_known() { !self.default_needs_no_password() } else { self.password.is_some() }
     }
 
     /// How long the next login from this client's address has to wait.
@@ -241,17 +309,32 @@ impl Users {
 
     /// Brings a connection's permissions up to date; returns false if its user was deleted, or its provisional
     /// login was outdated.
-    fn update_access(&self, session: &mut Session) -> bool {
+    pub(super) fn update_access(&self, session: &mut Session) -> bool {
+        let old = &session.access;
+        // A client that has not logged in becomes the default user, if that needs no password.
+        let is_anonymous = old.user.is_none() && old.provisional.is_none();
+        let provisional = match &old.provisional {
+            Some(login) => (!self.lease.covers(login.at)).then(|| login.clone()),
+            None if is_anonymous => self.unless_leased(DEFAULT_USER, b""),
+            None => None,
+        };
         let version = self.version();
-        if let Some(Login { user: name, secret }) = &session.access.provisional {
-            let Some(user) = self.find(name).filter(|user| user.accepts(secret.0.as_bytes())) else {
-                return false;
-            };
-            session.access = Access::of(Some((name.clone(), user)), version);
+        let (name, user) = match &old.provisional {
+            Some(login) => {
+                (&*login.name, self.find(&login.name).filter(|user| user.accepts(&login.password)))
+            }
+            None => (old.name(), self.user_of(old)),
+        };
+        let Some(user) = user else { return false };
+        if is_anonymous && !user.is_open() {
+            session.access = Access::of(None, version);
+            return true;
         }
-        let Some(user) = self.user_of(&session.access) else { return false };
-        let is_authenticated = session.access.user.is_some() || user.is_open();
-        session.access = Access::of(is_authenticated.then(|| (session.access.name().into(), user)), version);
+        let is_narrower = |(_, old): &(_, Arc<User>)| !Arc::ptr_eq(old, &user) && !user.includes(old);
+        let narrowed_in = if old.user.as_ref().is_some_and(is_narrower) { version } else { old.narrowed_in };
+        session.access = Access::of(Some((name.into(), user)), version);
+        session.access.narrowed_in = narrowed_in;
+        session.access.provisional = provisional;
         true
     }
 
@@ -264,10 +347,32 @@ impl Users {
     ) -> Result<(), RequestError> {
         let Access { version, is_unrestricted, has_all_channels, .. } = session.access;
         let is_allowed = is_unrestricted && (has_all_channels || !spec.flags.has(Flags::PUBSUB));
-        if is_allowed && version == self.version() {
+        if is_allowed && version == self.version() && session.access.provisional.is_none() {
             return Ok(());
         }
         self.check_rules(session, spec, args)
+    }
+
+    /// Checks that a client may have the reply to a command that it was allowed at `version`.
+    pub(super) fn check_again(
+        &self,
+        session: &mut Session,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        version: u64,
+    ) -> Result<(), RequestError> {
+        if version == self.version() {
+            return Ok(());
+        }
+        self.check(session, spec, args)?;
+        // The arguments do not show what these have read.
+        if spec.traits.has(Traits::SCRIPT.and(Traits::EXECUTES_QUEUE)) && session.access.narrowed_in > version
+        {
+            return Err(RequestError::NoPermission(
+                "The user has lost permissions during the command".into(),
+            ));
+        }
+        Ok(())
     }
 
     #[cold]
@@ -281,18 +386,23 @@ impl Users {
             return Ok(());
         }
         if !self.are_known() {
-            return if spec.is_diagnostic(args) { Ok(()) } else { Err(Self::not_loaded()) };
+            if !spec.is_diagnostic(args) {
+                return Err(Self::not_loaded());
+            }
+            // `PING` is a liveness probe.
+            let needs_login = self.is_unauthenticated(session) && spec.name != "ping";
+            return if needs_login { Err(LOGIN_REQUIRED) } else { Ok(()) };
         }
         if self.rejects_remote(session) {
             session.close();
             return Err(RequestError::ProtectedMode);
         }
-        if session.access.version != self.version() && !self.update_access(session) {
+        let is_provisional = session.access.provisional.is_some();
+        if (is_provisional || session.access.version != self.version()) && !self.update_access(session) {
             session.close();
-            return Err(RequestError::NoAuth("this user has been removed"));
+            return Err(if is_provisional { LOGIN_REQUIRED } else { USER_REMOVED });
         }
-        let (name, user) =
-            session.access.user.as_ref().ok_or(RequestError::NoAuth("Authentication required."))?;
+        let (name, user) = session.access.user.as_ref().ok_or(LOGIN_REQUIRED)?;
         let Err(denied) = user.check(spec, args) else {
             return Ok(());
         };
@@ -305,6 +415,10 @@ impl Users {
             Denied::Command => {
                 let error = format!("User {name} has no permissions to run the '{command}' command");
                 ("command", command.as_bytes(), RequestError::NoPermission(error))
+            }
+            ALL_KEYS => {
+                let error = format!("User {name} may not read all keys (%R~*), which '{command}' requires");
+                ("key", &b"*"[..], RequestError::NoPermission(error))
             }
             Denied::Key(position) => ("key", args.get(position), no_access("key")),
             Denied::Channel(position) => ("channel", args.get(position), no_access("channel")),

@@ -16,6 +16,8 @@ use crate::settings::PushLimits;
 pub(crate) enum Disconnect {
     /// `CLIENT KILL`, or the loss of the user's access.
     Killed,
+    /// The node has push messages for the client, but cannot verify that its users are current.
+    Unverified,
     /// The client does not read its replies.
     BufferLimit,
     /// The client does not read its push messages.

@@ -68,14 +68,13 @@ impl Outbox {
         true
     }
 
-    /// Moves messages to `replies` until it is full. Returns whether any messages are left.
-    pub(crate) fn take(&self, resp3: bool, replies: &mut ReplyBuffer) -> bool {
-        if self.bytes() == 0 {
-            return false;
-        }
+    /// Moves the first `due` bytes of messages to `replies`, until that is full. Returns whether any of them are left.
+    pub(crate) fn take(&self, due: usize, resp3: bool, replies: &mut ReplyBuffer) -> bool {
         let mut queue = self.lock();
         let mut bytes = self.bytes();
-        while replies.has_capacity()
+        let later = bytes.saturating_sub(due);
+        while bytes > later
+            && replies.has_capacity()
             && let Some(push) = queue.pushes.pop_front()
         {
             bytes -= push.len();
@@ -89,20 +88,31 @@ impl Outbox {
             queue.pushes.shrink_to(64);
         }
         self.set_bytes(bytes, &mut queue);
-        bytes > 0
+        bytes > later
     }
 
-    /// Delivers messages while a command of the client blocks. Never returns.
-    pub(crate) async fn forward(&self, resp3: bool, replies: &mut ReplyBuffer, stream: &dyn Duplex) {
+    /// Delivers messages while a command of the client blocks, if `release` allows those that were queued before its
+    /// call. Never returns.
+    pub(crate) async fn forward<F: Future<Output = bool>>(
+        &self,
+        resp3: bool,
+        replies: &mut ReplyBuffer,
+        stream: &dyn Duplex,
+        release: impl Fn() -> F,
+    ) {
         loop {
-            self.take(resp3, replies);
+            let due = self.bytes();
+            let mut has_more = false;
+            if due > 0 && release().await {
+                has_more = self.take(due, resp3, replies);
+            }
             // A socket error surfaces when the command's reply is written.
             let _ = replies.try_flush(stream);
-            if replies.bytes.is_empty() {
+            if !replies.bytes.is_empty() {
+                let _ = poll_fn(|context| stream.poll_writable(context)).await;
+            } else if !has_more {
                 replies.release();
                 self.filled.notified().await;
-            } else {
-                let _ = poll_fn(|context| stream.poll_writable(context)).await;
             }
         }
     }
@@ -149,7 +159,7 @@ mod tests {
         }
         let mut replies = ReplyBuffer::default();
         // The first message is taken whatever its size, and fills the buffer.
-        assert!(outbox.take(false, &mut replies));
+        assert!(outbox.take(outbox.bytes(), false, &mut replies));
         assert!(replies.bytes[..] == *format!("*1\r\n+{text}\r\n").as_bytes());
         let mut rest = Vec::new();
         outbox.take_all(&mut rest);
