@@ -47,12 +47,13 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts `clients` clients that cycle through `ports` and sleep for `pause` between increments.
-    pub(crate) fn start(clients: usize, ports: &[u16], pause: Duration) -> Self {
+    /// `login` is the part of a URL before the host.
+    pub(crate) fn start(login: &'static str, clients: usize, ports: &[u16], pause: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let client = |index| {
             let ports = ports.to_vec();
             let stop = Arc::clone(&stop);
-            std::thread::spawn(move || increment(&ports, index, pause, &stop))
+            std::thread::spawn(move || increment(login, &ports, index, pause, &stop))
         };
         let clients = (0..clients).map(client).collect();
         Self { stop, clients }
@@ -66,12 +67,13 @@ impl Load {
 }
 
 /// Increments until stopped. Every error that does not rule out execution counts as an unknown outcome.
-fn increment(ports: &[u16], first: usize, pause: Duration, stop: &AtomicBool) -> Tally {
+fn increment(login: &str, ports: &[u16], first: usize, pause: Duration, stop: &AtomicBool) -> Tally {
     let mut tally = Tally::default();
     let mut turn = first;
     'connect: while !stop.load(SeqCst) {
         turn += 1;
-        let client = redis::Client::open(format!("redis://{HOST}:{}/", ports[turn % ports.len()])).unwrap();
+        let client =
+            redis::Client::open(format!("redis://{login}{HOST}:{}/", ports[turn % ports.len()])).unwrap();
         let Ok(mut connection) = client.get_connection_with_timeout(Duration::from_secs(1)) else {
             std::thread::sleep(Duration::from_millis(20));
             continue;

@@ -52,6 +52,8 @@ struct Mixed {
     storage: String,
     /// The peer ports, then the client ports, then the HTTP ports: four of each.
     ports: Vec<u16>,
+    /// The part of a client's URL before the host.
+    login: &'static str,
 }
 
 impl Mixed {
@@ -60,12 +62,17 @@ impl Mixed {
     }
 
     fn start_with(program: &Path, storage: &str, flags: &[&str]) -> Self {
+        Self::start_as("", program, storage, flags)
+    }
+
+    fn start_as(login: &'static str, program: &Path, storage: &str, flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Self {
             nodes: Processes::new(directory.path()),
             directory,
             storage: storage.to_owned(),
             ports: free_ports(12),
+            login,
         };
         for node in 1..=3 {
             cluster.run(node, program, flags);
@@ -124,7 +131,7 @@ impl Mixed {
     }
 
     fn client(&self, node: usize) -> RedisResult<Connection> {
-        let client = redis::Client::open(format!("redis://{}/", self.address(1, node)))?;
+        let client = redis::Client::open(format!("redis://{}{}/", self.login, self.address(1, node)))?;
         let connection = client.get_connection_with_timeout(Duration::from_secs(2))?;
         connection.set_read_timeout(Some(Duration::from_secs(10)))?;
         Ok(connection)
@@ -207,7 +214,7 @@ fn begin(cluster: &Mixed) -> Load {
     for key in 0..KEYS {
         let () = cmd("SET").arg(format!("key{key}")).arg(value(key)).query(&mut client).unwrap();
     }
-    Load::start(3, &cluster.ports[4..7], Duration::from_millis(25))
+    Load::start(cluster.login, 3, &cluster.ports[4..7], Duration::from_millis(25))
 }
 
 /// Stops the workload and checks that no node has lost an acknowledged write.
@@ -494,6 +501,40 @@ fn no_shard_is_raised_while_any_node_runs_an_older_release() {
                 .ok_or(String::new())
         });
     }
+}
+
+#[cfg(feature = "wal")]
+#[test]
+fn a_cluster_with_a_password_is_upgraded_and_rolled_back_under_load() {
+    let Some(released) = released(LAST) else { return };
+    let current = Path::new(program());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "secret").unwrap();
+    let password = ["--password-file", file.path().to_str().unwrap()];
+    let mut cluster = Mixed::start_as(":secret@", &released, "wal", &password);
+    let load = begin(&cluster);
+    let shows = |cluster: &Mixed, node, alarm: &str| {
+        eventually(&format!("node {node} is ready, and shows {alarm:?}"), || match cluster.status(node)? {
+            status if status["ready"] == true && status["alarms"].to_string().contains(alarm) => Ok(()),
+            status => Err(status.to_string()),
+        });
+    };
+    let held = [&password[..], &["--hold-level"]].concat();
+    for (program, flags, alarm) in
+        [(current, &held[..], "holds a rollback open"), (&released, &password, ""), (current, &password, "")]
+    {
+        for node in 1..=3 {
+            cluster.stop(node);
+            cluster.run(node, program, flags);
+            shows(&cluster, node, alarm);
+        }
+    }
+    cluster.all_are_ready();
+    end(&cluster, load);
+
+    cluster.stop(3);
+    cluster.run(3, &released, &password);
+    shows(&cluster, 1, "node 3 does not prove a password");
 }
 
 #[cfg(feature = "wal")]

@@ -28,10 +28,10 @@ const BEFORE_KEYS: &str = "458d6b5e";
 /// Release 0.2.5, the last one whose archive does not record disputes.
 const BEFORE_DISPUTES: &str = "ae6a10f4";
 /// Release 0.2.6.
-const LAST: &str = "b2e4e3e5";
+pub(crate) const LAST: &str = "b2e4e3e5";
 
 /// A cluster of a release's build of an example, and the program to start on each node in turn.
-fn released(name: &str, release: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
+pub(crate) fn released(name: &str, release: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
     let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
         missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/helpers/releases)");
         return None;

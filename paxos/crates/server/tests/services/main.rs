@@ -29,6 +29,7 @@ mod operations;
 mod other_protocols;
 mod own_files;
 mod own_main;
+mod passwords;
 mod point_in_time;
 mod processes;
 mod queries;
