@@ -37,7 +37,7 @@ fn empty_nodes_bootstrap_only_when_permitted_and_complete_and_can_restore_a_back
     let mut cluster = Cluster::secure("ledger");
     let bootstrap = |name| {
         format!(
-            "bootstrap {} --nodes 3 --tls-ca ca.crt --tls-cert {name}.crt --tls-key {name}.key",
+            "bootstrap {} --nodes 3 --password-file password --tls-ca ca.crt --tls-cert {name}.crt --tls-key {name}.key",
             discover(&cluster)
         )
     };
