@@ -190,7 +190,16 @@ fn the_migration_guide_works_as_written_under_write_load() {
     if !has_redis() || !has_tool("redis-cli") {
         return;
     }
-    let cluster = Cluster::start(3, &[]);
+    let password = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&password, "new-secret").expect("a password");
+    let cluster = Cluster::start_without_waiting(3, &["--password-file", &password.path().to_string_lossy()]);
+    let administrator = || {
+        let mut client = cluster.connect(1);
+        eventually("a login", || redis::cmd("AUTH").arg("new-secret").exec(&mut client));
+        eventually("a read", || redis::cmd("GET").arg("key").exec(&mut client));
+        client
+    };
+    administrator();
     let redis = Redis::start("user shop on >secret ~shop:* +@all");
     redis.run(EVERY_TYPE);
     let run = |commands: String| {
@@ -224,12 +233,12 @@ fn the_migration_guide_works_as_written_under_write_load() {
     let log = run(commands(migration));
     drop(load);
     assert!(log.contains("the import is complete") && !log.contains("applied 0 changes"), "{log}");
-    assert_same(contents(&cluster), redis.contents());
+    assert_same(contents_of(administrator(), 16), redis.contents());
 
     run_commands(&mut cluster.connect(1), "AUTH shop secret; SET shop:open yes");
-    run_commands(&mut cluster.connect(1), "DEL list; INCR counter");
+    run_commands(&mut administrator(), "DEL list; INCR counter");
     run(commands(variables) + &commands(rollback));
-    assert_same(redis.contents(), contents(&cluster));
+    assert_same(redis.contents(), contents_of(administrator(), 16));
 }
 
 #[test]
