@@ -16,6 +16,7 @@
 mod relation;
 mod rounds;
 mod scans;
+mod seekers;
 mod vote;
 
 use std::{boxed::Box, collections::VecDeque, string::String, time::Duration, vec::Vec};
@@ -24,13 +25,14 @@ pub(super) use self::{relation::Depth, vote::Vote};
 use self::{
     relation::{Coverage, Relation, is_same_release},
     rounds::{MAX_ROUNDS, Rounds, Verdict},
-    vote::{History, WAIT_FACTOR},
+    seekers::Seekers,
+    vote::{History, Tally, WAIT_FACTOR},
 };
 use super::{
     condition::Condition,
     context::Context,
     digest::{Computed, Frozen},
-    health::Cause,
+    health::{Cause, Health},
     io::{Io, Notice},
     job::{Done, Job, JobKind},
     steps::Step,
@@ -42,7 +44,7 @@ use crate::{
     recovery::listing::Listing,
     state_machine::Digests,
     types::{Identity, NodeId, Slot, StorageId, Time},
-    wire::audit::{AuditMessage, Extension, Inquiry, Listed, Report, Round},
+    wire::audit::{AuditMessage, Extension, Inquiry, Listed, Report, Round, Status},
 };
 
 /// A replica that lags by more slots than this does not request a comparison yet, because it might catch up
@@ -58,6 +60,7 @@ const MIN_SILENCE: Duration = Duration::from_secs(30);
 
 pub(super) struct Audit {
     rounds: Rounds,
+    seekers: Seekers,
     /// Set from the freeze of a digest until its result.
     computation: Option<CancelOnDrop>,
     /// The slot of the newest comparison that has a result.
@@ -67,18 +70,22 @@ pub(super) struct Audit {
     /// The node that gets a listing at the next round.
     inquiry: Option<(NodeId, Inquiry)>,
     wake_at: Option<Time>,
-    /// The last digests of a replica on standby, which its peers must not count.
-    unsent: VecDeque<(Round, Report)>,
+    /// The last digests of a replica on standby. Its peers get one only to [break a tie](Self::break_tie).
+    standby_reports: VecDeque<StandbyReport>,
     /// While a comparison is awaited, when [`Finding::NoPeerReports`] is due.
     silent_at: Option<Time>,
-    /// At the start. Otherwise, a membership without this disk is only one that the replica applies again.
-    had_no_log: bool,
+}
+
+struct StandbyReport {
+    round: Round,
+    report: Report,
+    is_sent: bool,
 }
 
 /// What [`repair`](super::repair) must know.
 pub(super) enum Finding {
     Round(Ruling),
-    /// A new disk is replaying the whole log.
+    /// The machine is replaying the whole log, and has reached a membership without this disk.
     Replay,
     NoDigest,
     NoPeerReports,
@@ -121,17 +128,17 @@ impl Match {
 
 impl Audit {
     /// `is_empty` says whether the machine has applied nothing.
-    pub(super) const fn new(own: NodeId, is_empty: bool, had_no_log: bool, now: Time) -> Self {
+    pub(super) const fn new(own: NodeId, is_empty: bool, now: Time) -> Self {
         Self {
             rounds: Rounds::new(own, History::new(is_empty), now),
+            seekers: Seekers::NONE,
             computation: None,
             compared: Slot::ZERO,
             own: None,
             inquiry: None,
             wake_at: None,
-            unsent: VecDeque::new(),
+            standby_reports: VecDeque::new(),
             silent_at: None,
-            had_no_log,
         }
     }
 
@@ -143,10 +150,7 @@ impl Audit {
         let Identity { node, storage, .. } = cx.group.identity;
         let is_new_disk =
             cx.group.membership.member(node).is_none_or(|own| own.storage.is_some_and(|it| it != storage));
-        let is_replay = is_new_disk
-            && self.had_no_log
-            && self.rounds.history.is_unchecked_replay()
-            && !cx.group.is_witness();
+        let is_replay = is_new_disk && self.rounds.history.is_unchecked_replay();
         (is_replay && !cx.group.has_left()).then_some(Finding::Replay)
     }
 
@@ -172,10 +176,10 @@ impl Audit {
     /// Those of the newest round in which a peer has reported too.
     pub(super) fn matches(&self) -> impl Iterator<Item = Match> {
         let newest = self
-            .unsent
+            .standby_reports
             .iter()
             .rev()
-            .find_map(|(round, own)| Some((*round, own, self.rounds.reports(*round)?)));
+            .find_map(|own| Some((own.round, &own.report, self.rounds.reports(own.round)?)));
         newest.into_iter().flat_map(|(round, own, reports)| {
             reports.iter().map(move |(peer, (_, theirs))| Match {
                 round,
@@ -195,7 +199,7 @@ impl Audit {
 
     /// No earlier comparison applies to the state.
     pub(super) fn reverify<I: Io>(&mut self, cx: &Context<'_, I>) {
-        self.unsent.clear();
+        self.standby_reports.clear();
         self.silent_at = None;
         self.rounds.forget();
         self.rounds.reverify_urgently(cx.now);
@@ -300,11 +304,15 @@ impl Audit {
             AuditMessage::Report(_, report) if report.is_duplicate() => {}
             AuditMessage::Report(round, report) => return self.on_report(cx, round, from, report),
             AuditMessage::Extension(extension) => match *extension {
-                Extension::Report(round, report) => return self.on_report(cx, round, from, report),
+                Extension::Report(round, report) => {
+                    let report = self.seekers.annotate(cx.now, node, report);
+                    return self.on_report(cx, round, from, report);
+                }
                 Extension::RequestFull => self.rounds.scans.request(),
                 Extension::Inquire(inquiry) => self.note_inquiry(cx, node, inquiry),
                 Extension::Listed(listed) => cx.io.notify(Notice::Listed(node, listed)),
-                Extension::Seek { .. } | Extension::Condition { .. } | Extension::Standing { .. } => {}
+                Extension::Seek { .. } => self.seekers.note(cx.now, node),
+                Extension::Condition { .. } | Extension::Standing { .. } => {}
             },
         }
         None
@@ -400,15 +408,15 @@ impl Audit {
         }
         match report {
             Ok(Some((report, _))) if cx.machine.is_on_standby() => {
-                if self.unsent.len() == MAX_ROUNDS {
-                    self.unsent.pop_front();
+                if self.standby_reports.len() == MAX_ROUNDS {
+                    self.standby_reports.pop_front();
                 }
-                self.unsent.push_back((round, report));
+                self.standby_reports.push_back(StandbyReport { round, report, is_sent: false });
+                self.break_tie(cx, round);
             }
             _ if is_withheld => {}
             Ok(Some((report, digests))) => {
-                let report =
-                    self.rounds.history.sign(round, report).outvoted_if(cx.group.health.has(Cause::Withheld));
+                let report = self.rounds.history.sign(round, report).or_status(status(&cx.group.health));
                 cx.group.metrics.digests.increment();
                 self.own = Some(digests);
                 self.wake_at = digests.epoch.map(|_| cx.now.plus(HEALTH_INTERVAL));
@@ -443,12 +451,13 @@ impl Audit {
         from: (NodeId, StorageId),
         report: Report,
     ) -> Option<Finding> {
-        let members = &cx.group.membership;
-        for peer in self.rounds.on_report(cx.now, round, from, report, members) {
+        for peer in self.rounds.on_report(cx.now, round, from, report, &cx.group.membership) {
             log!(error, cx, slot = %round.slot, %peer, "this replica's state digest differs from a peer's");
         }
         cx.group.metrics.digest_mismatches.set(self.rounds.differing_peers() as u64);
+        self.break_tie(cx, round);
         let own = self.own?;
+        let members = &cx.group.membership;
         let coverage = match (own.is_incomplete(), round.is_full()) {
             (false, _) => Coverage::CompleteDigest,
             (true, true) => Coverage::Scan,
@@ -475,6 +484,32 @@ impl Audit {
         (is_newest || round.is_full() || is_against).then_some(Finding::Round(ruling))
     }
 
+    /// Reports the state of a replica on standby if it equals that of a voter from which another differs. Otherwise, one
+    /// wrong replica of three would stop the only other one that serves. The report is not independent, so it replaces nothing.
+    fn break_tie<I: Io>(&mut self, cx: &mut Context<'_, I>, round: Round) {
+        // Peers remember a difference until a later report of this replica ends it.
+        let has_reported = self.standby_reports.iter().any(|it| it.is_sent);
+        let Some(own) = self.standby_reports.iter_mut().find(|it| it.round == round && !it.is_sent) else {
+            return;
+        };
+        let Some(reports) = self.rounds.reports(round) else { return };
+        // Another replica on standby takes an equal report as proof of its own results.
+        let is_comparable = cx.machine.interpreter().is_some_and(|it| !it.record.has_hidden_changes);
+        let tally = Tally {
+            node: cx.group.identity.node,
+            own: &own.report,
+            coverage: Coverage::IncompleteDigest,
+            reports,
+            members: &cx.group.membership,
+        };
+        let is_needed = tally.allies().any(|ally| has_reported || tally.is_contested(ally));
+        if is_needed && is_comparable && !cx.group.health.has(Cause::Withheld) {
+            own.is_sent = true;
+            let report = History::default().sign(round, own.report).or_status(status(&cx.group.health));
+            broadcast(cx, Extension::Report(round, report).into());
+        }
+    }
+
     /// Sends a request to the leader, which may be this replica.
     fn send<I: Io>(&mut self, cx: &mut Context<'_, I>, leader: NodeId, request: AuditMessage) {
         let Identity { node, storage, .. } = cx.group.identity;
@@ -483,6 +518,16 @@ impl Audit {
         } else {
             cx.io.send_audit(&[leader], request);
         }
+    }
+}
+
+fn status(health: &Health) -> Status {
+    if health.has(Cause::Withheld) {
+        Status::Outvoted
+    } else if health.has(Cause::Disputed) {
+        Status::Disputed
+    } else {
+        Status::Undisputed
     }
 }
 

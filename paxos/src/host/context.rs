@@ -27,6 +27,8 @@ const MAX_APPLY_TIME: Duration = Duration::from_millis(5);
 
 pub(crate) const STANDBY_REFUSAL: &str = "this replica is on standby during an upgrade; use another node";
 pub(crate) const DISPUTE_REFUSAL: &str = "the replicas differ, and no majority confirms this one; an operator must choose a state with 'member adopt'";
+pub(crate) const FILES_LOST_REFUSAL: &str =
+    "this node has lost its files; use another node, or save a backup before you stop it";
 
 /// The configuration of a host.
 pub(crate) struct Settings {
@@ -138,7 +140,7 @@ impl GroupView {
             ),
             Condition::FilesLost => (
                 UnavailableCause::Waiting,
-                "this node has lost its files; use another node, or save a backup before you stop it".into(),
+                FILES_LOST_REFUSAL.into(),
             ),
             Condition::Paused => (UnavailableCause::Paused, reason(Cause::Paused)),
             _ => (UnavailableCause::Stopped, reason(Cause::Ended)),

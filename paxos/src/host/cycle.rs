@@ -1,15 +1,16 @@
 //! The host's entry points, which pass each input and each output of the replica to the part that owns it.
 
-use std::{boxed::Box, collections::BTreeSet, mem, string::String, sync::Arc, time::Duration, vec::Vec};
+use std::{boxed::Box, collections::BTreeSet, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
 use super::{
+    admission::Admission,
     alarms::{self, Incidents},
     any_machine::AnyMachine,
     applying::{Applying, withhold_replies},
     audit::Audit,
-    condition::{Condition, Need},
+    condition::Condition,
     context::{Base, Budget, Context, GroupView, Settings},
     end::End,
     event::{Event, Loaded, Request},
@@ -22,7 +23,7 @@ use super::{
     offload::Offload,
     own_files::{self, CopyWait},
     poison::Guard,
-    query::{Query, Read},
+    query::Read,
     reads::Reads,
     repair::{Repair, RepairRecord},
     snapshots::Snapshots,
@@ -33,7 +34,6 @@ use super::{
 };
 use crate::{
     alarm::AlarmKind,
-    cause::UnavailableCause,
     cluster::identity::{DiskHistory, FirstElection, Screen, Verdict, superseded_by},
     core::{Append, Input, Message, Output, PersistId, Replica, Start, Tombstone},
     peers,
@@ -45,9 +45,6 @@ use crate::{
     types::{Ballot, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension},
 };
-
-/// A replica that expects to serve at any moment holds a request for at most this long.
-const MAX_HOLD: Duration = Duration::from_secs(5);
 
 /// The recovered state from which a host is created.
 pub(crate) struct Setup<'a> {
@@ -80,8 +77,7 @@ pub(crate) struct Host<C> {
     refused: BTreeSet<NodeId>,
     /// The last slot that the machine gets, after [`Event::StopApplying`].
     final_slot: Option<Slot>,
-    /// The requests that wait for a takeover, a comparison or the answers to a copy, each until some time.
-    held: Vec<(Time, C, Request)>,
+    admission: Admission<C>,
 }
 
 struct Parts {
@@ -192,7 +188,7 @@ impl<C> Host<C> {
             applying: Applying::new(offload),
             reads: Reads::new(offload),
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
-            audit: Audit::new(identity.node, machine.is_at(Slot::ZERO), status.last == Slot::ZERO, now),
+            audit: Audit::new(identity.node, machine.is_at(Slot::ZERO), now),
             repair,
             standby: Standby::default(),
             evidence,
@@ -208,7 +204,7 @@ impl<C> Host<C> {
             gauges: Gauges::default(),
             refused: BTreeSet::new(),
             final_slot: None,
-            held: Vec::new(),
+            admission: Admission::new(),
         })
     }
 
@@ -222,7 +218,7 @@ impl<C> Host<C> {
             repair.deadline(),
             self.parts.snapshots.deadline(),
             standby.deadline(),
-            self.held.iter().map(|(until, ..)| *until).min(),
+            self.admission.deadline(),
             applying.deadline(),
             reads.freshness.deadline(),
             unconfirmed.deadline(),
@@ -360,18 +356,11 @@ impl<C> Host<C> {
         held_until: Option<Time>,
     ) {
         let cx = &mut self.base.context(now, io);
-        if let Some(refusal) = refusal(cx, &request) {
-            let until = held_until
-                .unwrap_or_else(|| request.deadline().into_iter().fold(now.plus(MAX_HOLD), Time::min));
-            let awaits_takeover = cx.machine.interpreter().is_some() && self.parts.standby.holds_requests();
-            let awaits_scan =
-                matches!(cx.group.health.condition(), Condition::Unconfirmed | Condition::Unverified);
-            // Peers that are up answer a copy at once.
-            if now < until && (awaits_takeover || awaits_scan || self.parts.copy.is_some()) {
-                return self.held.push((until, caller, request));
-            }
-            return cx.io.answer(caller, refusal);
-        }
+        let expects_to_serve = |cx: &Context<'_, I>| self.parts.expects_to_serve(cx);
+        let Some((caller, request)) = self.admission.admit(cx, caller, request, held_until, expects_to_serve)
+        else {
+            return;
+        };
         match request {
             Request::Propose { command, deadline } => {
                 let token = cx.waiting.add(Waiter::of(caller), deadline);
@@ -426,7 +415,7 @@ impl<C> Host<C> {
         if let Some(copy) = self.parts.copy.take_if(|copy| !copy.poll(&self.base.context(now, io))) {
             copy.end(&mut self.base.context(now, io));
         }
-        for (until, caller, request) in mem::take(&mut self.held) {
+        for (until, caller, request) in self.admission.take_held() {
             self.admit(now, io, caller, request, Some(until));
         }
         let cx = &mut self.base.context(now, io);
@@ -519,7 +508,7 @@ impl<C> Host<C> {
         let is_sane = !matches!(end, End::Broken(_)) && caught("cancelling", || cancel_all(cx, why)).is_ok();
         cx.group.metrics.has_leader.set(0);
         cx.group.metrics.is_leader.set(0);
-        for (_, caller, _) in self.held.drain(..) {
+        for (_, caller, _) in self.admission.take_held() {
             cx.io.answer(caller, Answer::Stopped(why.into()));
         }
         for token in cx.waiting.tokens() {
@@ -591,6 +580,15 @@ impl<C> Host<C> {
 }
 
 impl Parts {
+    /// Whether a replica that refuses requests awaits only a takeover, a comparison or the answers to a copy.
+    fn expects_to_serve<I: Io>(&self, cx: &Context<'_, I>) -> bool {
+        let awaits_takeover = cx.machine.interpreter().is_some() && self.standby.holds_requests();
+        let awaits_scan =
+            matches!(cx.group.health.condition(), Condition::Unconfirmed | Condition::Unverified);
+        // Peers that are up answer a copy at once.
+        awaits_takeover || awaits_scan || self.copy.is_some()
+    }
+
     /// Passes a message to the replica if its sender belongs to the group.
     fn receive<I: Io>(
         &mut self,
@@ -798,34 +796,6 @@ impl Parts {
     fn uses_state(&self) -> bool {
         (self.reads.uses_state() || self.audit.uses_state()) && !planted::is(Bug::RestoreIgnoresReaders)
     }
-}
-
-/// The answer to a request that a witness cannot serve, that the replica's condition does not admit, or that would wait for
-/// the leader of a group that this node has left.
-#[inline]
-fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'static>> {
-    let need = match request {
-        Request::Propose { .. } | Request::Read { read: Read::Linearizable | Read::Lease, .. } => {
-            Need::Latest
-        }
-        Request::Read { read: Read::Bounded { .. }, .. } => Need::Recent,
-        Request::Read { read: Read::Stale { .. }, .. } => Need::Any,
-        _ => return None,
-    };
-    let query = if let Request::Read { query, .. } = request { Some(query) } else { None };
-    if cx.group.is_witness() && !matches!(query, Some(Query::Barrier)) {
-        let why = "this node is a witness, which has no state; use another node";
-        return Some(Answer::Refused(UnavailableCause::Other, why.into()));
-    }
-    // The node's own tasks may still look at the state.
-    if need == Need::Any && matches!(query, Some(Query::Inspect(_))) {
-        return None;
-    }
-    let needs_leader = query.is_some() && need > Need::Any;
-    cx.group
-        .refusal(need)
-        .map(|(cause, why)| Answer::Refused(cause, why))
-        .or_else(|| (needs_leader && cx.group.has_left()).then_some(Answer::Left))
 }
 
 /// Sends a message to the peers that know all commands that the group has skipped.

@@ -24,6 +24,7 @@
 //! | the state machine and its lifecycle | [`machine`] |
 //! | the ordered queue of runs, snapshots, restores and digests | [`steps`] |
 //! | open requests and their deadlines | [`waiting`] |
+//! | requests that are held until the replica serves | [`admission`] |
 //! | where runs are applied; the pause before a poison command | [`applying`], [`poison`] |
 //! | where queries run | [`reads`] |
 //! | snapshots, checkpoints and their transfer | [`snapshots`] |
@@ -47,6 +48,7 @@ macro_rules! log {
     };
 }
 
+mod admission;
 mod alarms;
 mod any_machine;
 mod applying;
@@ -85,7 +87,7 @@ mod waiting;
 
 pub(crate) use self::{
     any_machine::AnyMachine,
-    context::{Budget, DISPUTE_REFUSAL, STANDBY_REFUSAL, Settings},
+    context::{Budget, DISPUTE_REFUSAL, FILES_LOST_REFUSAL, STANDBY_REFUSAL, Settings},
     cycle::{Host, Setup},
     end::End,
     event::{Event, Loaded, Request},

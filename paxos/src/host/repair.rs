@@ -11,7 +11,7 @@
 //! The state is intact until that restore, so every step can be undone. That happens if all other voters report that
 //! they have no healthy state either, or if an operator keeps this one.
 //!
-//! All decisions are in [`state`]. This module gathers the facts for them, and executes their effects.
+//! All decisions are in [`state`]. This module provides their inputs, and executes their effects.
 
 mod case;
 mod record;
@@ -33,7 +33,7 @@ pub(crate) use self::record::RepairRecord;
 use self::{
     case::Case,
     record::{Aside, Replaced},
-    state::{CopyFailure, Effect, Event, Facts, Machine, State},
+    state::{CopyFailure, Effect, Event, Machine, Situation, State},
     trust::{Evidence, Trust},
 };
 use super::{
@@ -219,8 +219,9 @@ impl Repair {
     pub(super) fn on_finding<I: Io>(&mut self, cx: &mut Context<'_, I>, finding: Option<Finding>) {
         let evidence = match finding {
             Some(Finding::Round(ruling)) if cx.group.is_compared() => Evidence::Round(ruling),
-            Some(Finding::Round(_)) | None => return,
-            Some(Finding::Replay) => Evidence::Replay,
+            // A replica that had a log is only applying an old membership again.
+            Some(Finding::Replay) if self.is_blank => Evidence::Replay,
+            Some(Finding::Round(_) | Finding::Replay) | None => return,
             Some(Finding::NoDigest) => Evidence::NothingToCompare,
             Some(Finding::NoPeerReports) => Evidence::NoPeerReports,
         };
@@ -337,11 +338,11 @@ impl Repair {
     #[cold]
     fn step<I: Io>(&mut self, cx: &mut Context<'_, I>, event: Event) -> Vec<Effect> {
         self.is_blank &= !matches!(event, Event::Evidence(_) | Event::Restored);
-        let facts = self.facts(cx);
-        let outline = |state: &State| (state.condition(), state.trust.awaits(), state.is_due(facts.now));
+        let situation = self.situation(cx);
+        let outline = |state: &State| (state.condition(), state.trust.awaits(), state.is_due(situation.now));
         let before = outline(&self.state);
         let was_chosen = self.state.trust.is_chosen();
-        let effects = self.state.step(event, &facts);
+        let effects = self.state.step(event, &situation);
         if self.state.trust.is_chosen() && !was_chosen {
             log!(warn, cx, "an operator has chosen this replica's state");
         }
@@ -361,7 +362,7 @@ impl Repair {
         effects
     }
 
-    fn facts<I: Io>(&self, cx: &Context<'_, I>) -> Facts {
+    fn situation<I: Io>(&self, cx: &Context<'_, I>) -> Situation {
         let machine = match cx.machine.get() {
             _ if cx.machine.awaits_restore() => Machine::Restoring,
             _ if self.copying.is_some() => Machine::Busy,
@@ -371,7 +372,7 @@ impl Repair {
             None => Machine::Busy,
         };
         let membership = &cx.group.membership;
-        Facts {
+        Situation {
             now: cx.now,
             other_voters: (membership.version > 0)
                 .then(|| other_voters(membership, cx.group.identity.node).collect()),

@@ -140,9 +140,9 @@ impl Snapshots {
         }
         // A disputed state may be the right one, and another release may not replay it.
         let health = &cx.group.health;
-        let is_only_doubted =
+        let is_only_suspended =
             cx.group.is_suspended && !health.has(Cause::Paused) && !health.has(Cause::Standby);
-        if let Some((_, why)) = cx.group.refusal(Need::Recent).filter(|_| !is_only_doubted) {
+        if let Some((_, why)) = cx.group.refusal(Need::Recent).filter(|_| !is_only_suspended) {
             return Some(SnapshotError::Stopped(why));
         }
         // The machine may persist its own state, at a slot that log replay has not reached yet.

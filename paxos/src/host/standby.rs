@@ -249,13 +249,13 @@ impl Standby {
             Some(Decision::Replace(donors)) => {
                 self.was_replaced = true;
                 // Only a minority's word says that the difference is due to the version.
-                let is_doubtful = self.matches.iter().all(|it| !it.is_equal)
+                let is_unproven = self.matches.iter().all(|it| !it.is_equal)
                     && !cx.group.membership.is_quorum(|voter: &Member| donors.contains(&voter.node));
                 repair.withhold(
                     cx,
                     format!("the results of its {} are not those of the group's version", own.name),
                     donors.clone(),
-                    if is_doubtful { Ground::Difference } else { Ground::Defect },
+                    if is_unproven { Ground::Difference } else { Ground::Defect },
                 );
             }
             // Without a leader, the proposal would wait for one that may be serving.

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     cause::UnavailableCause,
     error::ReadError,
-    host::{Condition, DISPUTE_REFUSAL, STANDBY_REFUSAL},
+    host::{Condition, DISPUTE_REFUSAL, FILES_LOST_REFUSAL, STANDBY_REFUSAL},
     node::{Group, Liveness, Read},
     planted::{self, Bug},
     sessions::{Batcher, ClientOptions},
@@ -97,6 +97,9 @@ impl Endpoint for Local {
                 }
                 Condition::Disputed => {
                     return Err(Error::unavailable(UnavailableCause::Withheld, DISPUTE_REFUSAL));
+                }
+                Condition::FilesLost => {
+                    return Err(Error::unavailable(UnavailableCause::Waiting, FILES_LOST_REFUSAL));
                 }
                 _ => {}
             }

@@ -79,9 +79,18 @@ pub(crate) struct Basis {
     pub(crate) has_agreed: bool,
     /// The sender's process has applied the whole log.
     pub(crate) is_from_start: bool,
-    /// The sender serves again only if a majority confirms its state, or no other voter has one that serves.
+    /// `None` from release 0.2.6.
     #[serde(default)]
-    pub(crate) is_outvoted: bool,
+    status: Option<Status>,
+}
+
+/// What earlier rounds have decided about the sender's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Status {
+    Undisputed,
+    Disputed,
+    /// It serves again only if a majority confirms it, or no other voter has a state that serves.
+    Outvoted,
 }
 
 /// A digest that only replicas of the same release can compare.
@@ -94,17 +103,20 @@ pub(crate) struct Strict {
 impl Report {
     /// Releases up to 0.2.5 give up their state for any majority of stable digests, so they must not see that this one is.
     pub(crate) const fn with_basis(self, has_agreed: bool, is_from_start: bool) -> Self {
-        let basis =
-            Some(Basis { is_stable: self.is_stable(), has_agreed, is_from_start, is_outvoted: false });
+        let basis = Some(Basis { is_stable: self.is_stable(), has_agreed, is_from_start, status: None });
         Self { is_stable: false, basis, ..self }
     }
 
-    pub(crate) fn outvoted_if(self, is_outvoted: bool) -> Self {
-        Self { basis: self.basis.map(|basis| Basis { is_outvoted, ..basis }), ..self }
+    /// Sets the status, unless the report has one.
+    pub(crate) fn or_status(self, status: Status) -> Self {
+        Self {
+            basis: self.basis.map(|basis| Basis { status: basis.status.or(Some(status)), ..basis }),
+            ..self
+        }
     }
 
-    pub(crate) fn is_outvoted(&self) -> bool {
-        self.basis.is_some_and(|basis| basis.is_outvoted)
+    pub(crate) fn status(&self) -> Status {
+        self.basis.and_then(|basis| basis.status).unwrap_or(Status::Undisputed)
     }
 
     /// Whether every release computes this digest for the same state.

@@ -11,7 +11,7 @@ use crate::{
     cluster::{Cluster, eventually},
     faults::{faults, restart},
     journal::Query,
-    on_disk::{DEPENDS_ON_VERSION, Damage},
+    on_disk::{DEPENDS_ON_VERSION, Damage, NEEDS_SCANS},
     oracle,
     right_state::RightState,
 };
@@ -38,6 +38,10 @@ pub(crate) enum Divergence {
     DamagedDuringRebuild,
     /// Needs a database, and a log that is never trimmed.
     RebuildsAfterAdoption,
+    /// Needs a database.
+    WrongDuringUpgrade {
+        needs_scans: bool,
+    },
 }
 
 impl Divergence {
@@ -78,6 +82,7 @@ impl Divergence {
             Self::WithoutMajority => shard.without_majority().await,
             Self::FullDisk => shard.never_stopping(&shard.nodes[1..], shard.full_disk()).await,
             Self::RebuildsAfterAdoption => shard.rebuilds_after_adoption().await,
+            Self::WrongDuringUpgrade { needs_scans } => shard.wrong_during_upgrade(needs_scans).await,
             Self::NewInterpreter
             | Self::MixedInterpreters
             | Self::WrongBeforeUpgrade
@@ -334,6 +339,27 @@ impl Shard<'_> {
         }
         dismiss_reports(self.cluster).await;
         restart_with_one_release(self.cluster).await;
+    }
+
+    /// One of the two replicas that serve goes wrong while the third is on standby.
+    async fn wrong_during_upgrade(&self, needs_scans: bool) {
+        let [wrong, right, standby] = self.nodes[..] else { panic!("the episode needs three replicas") };
+        NEEDS_SCANS.set(needs_scans);
+        restart_with_one_release(self.cluster).await;
+        self.upgrade(&[standby], 1).await;
+        let (before, serving) = self.served().await;
+        assert_eq!(serving, 2);
+        let fault = async {
+            self.rotate(wrong, 1).await.unwrap();
+            self.group(right).unwrap().differences().await.unwrap();
+            sleep(MINUTE).await;
+            assert_eq!(self.group(wrong).unwrap().condition(), Condition::Withheld);
+            self.right.attend();
+            self.group(wrong).unwrap().adopt_state(NodeId(right)).await.unwrap();
+            assert_eq!(self.served().await, (before, 2));
+        };
+        self.never_stopping(&[right], fault).await;
+        self.upgrade(&[wrong, right], 1).await;
     }
 
     async fn full_disk(&self) {

@@ -315,6 +315,16 @@ fn a_change_of_the_interpreter_does_not_spread_a_wrong_state() {
 
 #[test]
 #[ignore = "slow"]
+fn one_wrong_replica_does_not_stop_the_right_one_while_the_third_is_on_standby() {
+    for seed in search::seeds(0..4) {
+        let shape = Shape { is_on_disk: true, is_sharded: false, has_witness: false, ..Shape::of(seed) };
+        let kind = Divergence::WrongDuringUpgrade { needs_scans: seed % 2 == 0 };
+        run_in(shape, seed, vec![Episode::WrongState(kind)]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_state_that_cannot_be_read_back_is_repaired() {
     search_dispute(Divergence::Unreadable);
 }

@@ -12,7 +12,7 @@ use super::relation::{Coverage, Depth, Relation, is_same_release};
 use crate::{
     planted::{self, Bug},
     types::{Member, Membership, NodeId, Role, StorageId},
-    wire::audit::{Basis, Report, Round},
+    wire::audit::{Basis, Report, Round, Status},
 };
 
 /// A voter that is up gets this long to decide a difference. If it has missed the round, it needs another one.
@@ -125,7 +125,21 @@ impl Tally<'_> {
 
     /// An outvoted state answers no clients, so it stops no other one while a voter of the majority is down.
     fn rivals(&self) -> impl Iterator<Item = &Report> {
-        self.peers().filter(|report| Relation::of(self.own, report).is_difference() && !report.is_outvoted())
+        self.peers().filter(|report| {
+            Relation::of(self.own, report).is_difference() && report.status() != Status::Outvoted
+        })
+    }
+
+    /// The reports of the other voters that have this state, and are not outvoted.
+    pub(super) fn allies(&self) -> impl Iterator<Item = &Report> {
+        self.peers().filter(|report| {
+            Relation::of(self.own, report) == Relation::Equal && report.status() != Status::Outvoted
+        })
+    }
+
+    /// Whether another voter's report differs from `ally`.
+    pub(super) fn is_contested(&self, ally: &Report) -> bool {
+        self.peers().any(|report| Relation::of(ally, report).is_difference())
     }
 
     /// How well `report` agrees with this state. Another release may be equal to a rival too, and then decides nothing.
@@ -140,8 +154,12 @@ impl Tally<'_> {
         self.rivals().map(|rival| Depth::of_difference(self.own, rival)).max()
     }
 
+    /// A state that may not serve confirms no other, even before the reports that dispute it have arrived.
     pub(super) fn best_match(&self) -> Option<Depth> {
-        self.peers().filter_map(|report| self.support(report)).max()
+        self.peers()
+            .filter(|report| report.status() == Status::Undisputed)
+            .filter_map(|report| self.support(report))
+            .max()
     }
 
     pub(super) fn vote(&self, is_up: impl Fn(NodeId) -> bool) -> Vote {
@@ -151,7 +169,11 @@ impl Tally<'_> {
             return Vote::Confirmed(depth);
         }
         let shares = |rival: &Report, report: &Report| {
-            Relation::of(self.own, report).is_difference() && Relation::of(rival, report) == Relation::Equal
+            // As in `support`, another release that is equal to both counts for the one that it matches exactly.
+            let takes_sides = Relation::of(self.own, report).is_difference()
+                || (Depth::of_match(rival, report, self.coverage) == Depth::Exact
+                    && self.support(report).is_none());
+            takes_sides && Relation::of(rival, report) == Relation::Equal
         };
         let wins = |rival: &&Report| self.is_majority(|_, report| report.is_some_and(|it| shares(rival, it)));
         if let Some(winner) = self.rivals().find(wins) {
@@ -201,8 +223,8 @@ mod tests {
 
     /// Parses reports such as `a1 b1+ b2^`, for nodes 1, 2 and so on: the state, the release, and `+` after an
     /// agreement, `^` from the start, `?` from release 0.2.5, `!` with a digest that is not stable, `~` with another
-    /// strict digest, `o` if it was outvoted, or `x` from a disk that is not admitted. `-` is a silent voter, `.` one that
-    /// is down, and `w` a witness. A node after `|` is a learner.
+    /// strict digest, `o` if it was outvoted, `d` if it is disputed, or `x` from a disk that is not admitted. `-` is a
+    /// silent voter, `.` one that is down, and `w` a witness. A node after `|` is a learner.
     fn with_tally<T>(own: u64, nodes: &str, look: impl Fn(Tally<'_>) -> T) -> T {
         let parse = |text: &str| {
             let [state, release, ..] = *text.as_bytes() else { return None };
@@ -211,8 +233,12 @@ mod tests {
                 Some(Strict { release: release.into(), digest: 2 * digest + u64::from(text.contains('~')) });
             let is_stable = !text.contains('!');
             let plain = Report { digest, is_stable, cost: Duration::ZERO, strict, basis: None, rows: None };
-            let signed =
-                plain.with_basis(text.contains('+'), text.contains('^')).outvoted_if(text.contains('o'));
+            let status = match text {
+                _ if text.contains('o') => Status::Outvoted,
+                _ if text.contains('d') => Status::Disputed,
+                _ => Status::Undisputed,
+            };
+            let signed = plain.with_basis(text.contains('+'), text.contains('^')).or_status(status);
             Some((
                 StorageId(1 + u64::from(text.contains('x'))),
                 if text.contains('?') { plain } else { signed },
@@ -261,7 +287,7 @@ mod tests {
             ("a1+ a1 b1+ w w", "Confirmed(Exact)", "witnesses have no say"),
             ("a1+ a2~ b1+", "Confirmed(Whole)", "another release is equal"),
             ("a1+ a1~ a2", "Confirmed(Exact)", "another release has the same order"),
-            ("a1~ a1 a2", "Disputed", "another release is equal to both, but has the other order"),
+            ("a1~ a1 a2", "Outvoted", "another release is equal to both, but has the other order"),
             ("a1+ b1+ c1+", "Disputed", "no majority"),
             ("a1+ b1+ w", "Disputed", "two replicas and a witness"),
             ("a1+ b1+ .", "Disputed", "the third voter is down"),
@@ -298,6 +324,30 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_replica_on_standby_sides_only_with_a_voter_that_may_serve_and_is_contested() {
+        for (nodes, expected, situation) in [
+            ("a2 a1+ b1+", true, "two voters differ"),
+            ("a2 a1+ a1+~", true, "only their scans differ"),
+            ("a2 a1+ b1+o", true, "a disputed voter still needs a majority"),
+            ("a2 a1+ a1+", false, "all are equal"),
+            ("a2 b1+ b1+", false, "its version computes other results"),
+            ("a2 b1+ c1+", false, "it equals neither"),
+            ("a2 a1+o b1+", false, "it equals an outvoted state"),
+            ("a2 b1+ . | a1+", false, "it equals only a learner"),
+        ] {
+            let sides = with_tally(1, nodes, |tally| tally.allies().any(|ally| tally.is_contested(ally)));
+            assert_eq!(sides, expected, "{situation}");
+        }
+    }
+
+    #[test]
+    fn only_a_voter_that_may_serve_confirms_a_new_replica() {
+        let found = ["a1 - - | a1", "a1d - - | a1", "a1o - - | a1"]
+            .map(|it| with_tally(4, it, |tally| tally.best_match()));
+        assert_eq!(found, [Some(Depth::Exact), None, None]);
     }
 
     #[test]

@@ -35,13 +35,13 @@ pub(super) struct Saved {
     is_disputed: bool,
     pub(super) replaced: Option<Replaced>,
     /// Releases up to 0.2.6 ignore this and `needs`, and serve unless the state is outvoted.
-    doubt: Option<Doubt>,
+    trust: Option<SavedTrust>,
     needs: Depth,
 }
 
 /// The kinds of [`Trust`] that the other fields do not imply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Doubt {
+enum SavedTrust {
     Unconfirmed,
     Disputed,
     Chosen { is_outvoted: bool },
@@ -141,15 +141,15 @@ impl Saved {
             }
             _ => None,
         };
-        let doubt = match *trust {
-            Trust::Unconfirmed => Some(Doubt::Unconfirmed),
-            Trust::Disputed { .. } => Some(Doubt::Disputed),
-            Trust::Chosen { is_outvoted, .. } => Some(Doubt::Chosen { is_outvoted }),
-            Trust::Abandoned => Some(Doubt::Abandoned),
+        let kind = match *trust {
+            Trust::Unconfirmed => Some(SavedTrust::Unconfirmed),
+            Trust::Disputed { .. } => Some(SavedTrust::Disputed),
+            Trust::Chosen { is_outvoted, .. } => Some(SavedTrust::Chosen { is_outvoted }),
+            Trust::Abandoned => Some(SavedTrust::Abandoned),
             // The database itself remembers that it is unverified.
             Trust::Confirmed | Trust::Unverified | Trust::Challenged { .. } | Trust::Outvoted { .. } => None,
         };
-        Self { finding, suspension, is_disputed: trust.has_differed(), replaced, doubt, needs }
+        Self { finding, suspension, is_disputed: trust.has_differed(), replaced, trust: kind, needs }
     }
 
     pub(super) fn trust(&self) -> Trust {
@@ -157,11 +157,11 @@ impl Saved {
         if let Some(Suspension { why, needs_full }) = self.suspension.clone() {
             return Trust::Outvoted { needs: if needs_full { needs.max(Depth::Whole) } else { needs }, why };
         }
-        match self.doubt {
-            Some(Doubt::Unconfirmed) => Trust::Unconfirmed,
-            Some(Doubt::Disputed) => Trust::Disputed { needs },
-            Some(Doubt::Chosen { is_outvoted }) => Trust::Chosen { needs, is_outvoted },
-            Some(Doubt::Abandoned) => Trust::Abandoned,
+        match self.trust {
+            Some(SavedTrust::Unconfirmed) => Trust::Unconfirmed,
+            Some(SavedTrust::Disputed) => Trust::Disputed { needs },
+            Some(SavedTrust::Chosen { is_outvoted }) => Trust::Chosen { needs, is_outvoted },
+            Some(SavedTrust::Abandoned) => Trust::Abandoned,
             None if self.is_disputed => Trust::Challenged { needs, until: None },
             None => Trust::Confirmed,
         }
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_keeps_every_doubt() {
+    fn a_restart_keeps_every_kind_of_trust() {
         let needs = Depth::Exact;
         for trust in [
             Trust::Confirmed,
@@ -295,7 +295,7 @@ mod tests {
 
     /// What release 0.2.6 stores while it has no finding.
     #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-    struct WithoutDoubts {
+    struct WithoutTrust {
         suspension: Option<Suspension>,
         is_disputed: bool,
         replaced: Option<Replaced>,
@@ -303,13 +303,13 @@ mod tests {
 
     #[test]
     fn a_dispute_outlasts_an_upgrade_and_a_rollback() {
-        let disputed = WithoutDoubts { is_disputed: true, ..WithoutDoubts::default() };
+        let disputed = WithoutTrust { is_disputed: true, ..WithoutTrust::default() };
         let saved = Saved::new(&Trust::Disputed { needs: Depth::Digest }, None, None);
-        assert_eq!(decode::<WithoutDoubts>(&encode(&saved)).as_ref(), Some(&disputed));
+        assert_eq!(decode::<WithoutTrust>(&encode(&saved)).as_ref(), Some(&disputed));
         assert!(Saved::decode(&encode(&disputed)).unwrap().trust().has_differed());
 
         let suspension = Some(Suspension { why: "it differed".into(), needs_full: true });
-        let outvoted = Saved::decode(&encode(&WithoutDoubts { suspension, ..disputed })).unwrap();
+        let outvoted = Saved::decode(&encode(&WithoutTrust { suspension, ..disputed })).unwrap();
         assert_eq!(outvoted.trust(), Trust::Outvoted { needs: Depth::Whole, why: "it differed".into() });
     }
 

@@ -1,4 +1,4 @@
-//! The decisions of a repair: a pure function from a state, an event and the facts to the next state and its effects.
+//! The decisions of a repair: a pure function from a state, an event and the situation to the next state and its effects.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -48,7 +48,7 @@ pub(super) struct State {
 
 /// What a decision depends on, besides the state.
 #[derive(Clone, Debug)]
-pub(super) struct Facts {
+pub(super) struct Situation {
     pub(super) now: Time,
     /// Those that have data. `None` until the replica knows its group's members.
     pub(super) other_voters: Option<Vec<NodeId>>,
@@ -144,69 +144,71 @@ impl State {
         }
     }
 
-    pub(super) fn step(&mut self, event: Event, facts: &Facts) -> Vec<Effect> {
+    pub(super) fn step(&mut self, event: Event, situation: &Situation) -> Vec<Effect> {
         match event {
             Event::Tick => {
-                self.note(&Evidence::Silence, facts);
-                return self.proceed(facts).into_iter().chain(self.ask(facts)).collect();
+                self.note(&Evidence::Silence, situation);
+                return self.proceed(situation).into_iter().chain(self.ask(situation)).collect();
             }
-            Event::Evidence(Evidence::Round(ruling)) => return self.on_round(ruling, facts),
-            Event::Evidence(evidence) => self.note(&evidence, facts),
-            Event::Damaged(why) => return self.on_damage(why, facts),
+            Event::Evidence(Evidence::Round(ruling)) => return self.on_round(ruling, situation),
+            Event::Evidence(evidence) => self.note(&evidence, situation),
+            Event::Damaged(why) => return self.on_damage(why, situation),
             Event::Healthy => _ = self.case.take_if(|case| case.phase == Phase::Tolerated),
-            Event::Condemned { why, donors, ground } => self.condemn(why, donors, ground, facts),
-            Event::Adopt(donor) => self.adopt(donor, facts),
-            Event::Keep => self.keep(facts),
+            Event::Condemned { why, donors, ground } => self.condemn(why, donors, ground, situation),
+            Event::Adopt(donor) => self.adopt(donor, situation),
+            Event::Keep => self.keep(situation),
             Event::Dismiss => {
                 self.replaced = None;
-                if facts.has_left {
-                    self.note(&Evidence::Dismissed, facts);
+                if situation.has_left {
+                    self.note(&Evidence::Dismissed, situation);
                 }
             }
-            Event::SnapshotArrives => return self.on_snapshot(facts),
+            Event::SnapshotArrives => return self.on_snapshot(situation),
             Event::Answer { from, is_healthy } => {
                 if self.asks() {
                     self.answers.insert(from, is_healthy);
                 }
             }
-            Event::SetAside(result) => self.on_set_aside(result, facts),
-            Event::Restored => return self.on_restored(facts),
+            Event::SetAside(result) => self.on_set_aside(result, situation),
+            Event::Restored => return self.on_restored(situation),
         }
         vec![]
     }
 
-    fn note(&mut self, evidence: &Evidence, facts: &Facts) {
-        self.trust = self.trust.clone().after(evidence, facts.now);
+    fn note(&mut self, evidence: &Evidence, situation: &Situation) {
+        self.trust = self.trust.clone().after(evidence, situation.now);
     }
 
-    fn on_round(&mut self, ruling: Ruling, facts: &Facts) -> Vec<Effect> {
+    fn on_round(&mut self, ruling: Ruling, situation: &Situation) -> Vec<Effect> {
         // Clients have never seen this state, and it has no vote, so it only holds up the rebuild.
         if self.trust == Trust::Unconfirmed
-            && !facts.is_voter
+            && !situation.is_voter
             && self.last.is_none()
-            && facts.has_snapshots
+            && situation.has_snapshots
             && !ruling.declines_repair
             && matches!(ruling.vote, Vote::Disputed | Vote::Outvoted(_) | Vote::Refuted(_))
         {
-            self.condemn(REPLAYED.into(), vec![], Ground::Defect, facts);
+            self.condemn(REPLAYED.into(), vec![], Ground::Defect, situation);
             return vec![];
         }
-        self.note(&Evidence::Round(ruling.clone()), facts);
+        self.note(&Evidence::Round(ruling.clone()), situation);
         let (Trust::Outvoted { why, .. }, Vote::Refuted(donors)) = (&self.trust, ruling.vote) else {
             return vec![];
         };
-        if ruling.is_stable && !(facts.has_snapshots && facts.record != Record::NoStore) {
+        if ruling.is_stable && !(situation.has_snapshots && situation.record != Record::NoStore) {
             // Only the log can remember it.
             return vec![Effect::Quarantine(ruling.round.slot)];
         }
-        self.condemn(why.clone(), donors, Ground::Difference, facts);
+        self.condemn(why.clone(), donors, Ground::Difference, situation);
         vec![]
     }
 
-    fn on_damage(&mut self, why: String, facts: &Facts) -> Vec<Effect> {
+    fn on_damage(&mut self, why: String, situation: &Situation) -> Vec<Effect> {
         if self.case.is_none() {
-            if facts.has_snapshots && facts.other_voters.as_ref().is_some_and(|voters| !voters.is_empty()) {
-                self.condemn(why, vec![], Ground::Defect, facts);
+            if situation.has_snapshots
+                && situation.other_voters.as_ref().is_some_and(|voters| !voters.is_empty())
+            {
+                self.condemn(why, vec![], Ground::Defect, situation);
             } else {
                 self.case = Some(Case::of(why, vec![], self.ground(Ground::Defect), Phase::Tolerated));
             }
@@ -215,7 +217,7 @@ impl State {
             case.is_damaged = true;
         }
         Vec::from_iter(
-            (self.tolerated().is_some() && facts.machine == Machine::Broken).then_some(Effect::Halt),
+            (self.tolerated().is_some() && situation.machine == Machine::Broken).then_some(Effect::Halt),
         )
     }
 
@@ -223,28 +225,28 @@ impl State {
         if self.trust.has_differed() { Ground::Difference } else { otherwise }
     }
 
-    fn condemn(&mut self, why: String, donors: Vec<NodeId>, ground: Ground, facts: &Facts) {
+    fn condemn(&mut self, why: String, donors: Vec<NodeId>, ground: Ground, situation: &Situation) {
         let oldest = self.completed.front().filter(|_| self.completed.len() == MAX_REPAIRS);
-        let soonest = soonest_fetch(facts);
+        let soonest = soonest_fetch(situation);
         let until = oldest.map_or(soonest, |oldest| oldest.plus(PERIOD).max(soonest));
-        self.open(Case::of(why, donors, self.ground(ground), Phase::Waiting { until }), facts);
+        self.open(Case::of(why, donors, self.ground(ground), Phase::Waiting { until }), situation);
     }
 
     /// Earlier answers may be outdated.
-    fn open(&mut self, case: Case, facts: &Facts) {
+    fn open(&mut self, case: Case, situation: &Situation) {
         self.case = Some(case);
         self.answers.clear();
-        self.ask_at = facts.now;
+        self.ask_at = situation.now;
     }
 
-    fn adopt(&mut self, donor: NodeId, facts: &Facts) {
-        if !facts.has_snapshots {
-            return self.fail("the node has no snapshot store".into(), facts);
+    fn adopt(&mut self, donor: NodeId, situation: &Situation) {
+        if !situation.has_snapshots {
+            return self.fail("the node has no snapshot store".into(), situation);
         }
-        let phase = Phase::Waiting { until: soonest_fetch(facts) };
+        let phase = Phase::Waiting { until: soonest_fetch(situation) };
         if self.case.is_none() {
             let why = format!("an operator has chosen that of node {donor}");
-            self.open(Case::of(why, vec![], Ground::Choice, phase), facts);
+            self.open(Case::of(why, vec![], Ground::Choice, phase), situation);
         }
         let Some(case) = &mut self.case else { return };
         case.chosen = Some(donor);
@@ -253,60 +255,60 @@ impl State {
         }
     }
 
-    fn keep(&mut self, facts: &Facts) {
-        if facts.machine == Machine::Restoring || self.pending().is_some_and(|case| case.is_damaged) {
+    fn keep(&mut self, situation: &Situation) {
+        if situation.machine == Machine::Restoring || self.pending().is_some_and(|case| case.is_damaged) {
             return;
         }
         if self.case.take_if(|case| case.phase != Phase::Tolerated).is_some() {
-            self.last = Some((facts.now, Err("an operator has chosen this replica's own state".into())));
+            self.last = Some((situation.now, Err("an operator has chosen this replica's own state".into())));
         }
-        self.note(&Evidence::Kept, facts);
+        self.note(&Evidence::Kept, situation);
     }
 
     /// A state that may be the only right one is first set aside.
-    fn on_snapshot(&mut self, facts: &Facts) -> Vec<Effect> {
+    fn on_snapshot(&mut self, situation: &Situation) -> Vec<Effect> {
         let is_unprotected = self.case.as_ref().map_or(self.trust.has_differed(), |case| !case.is_fetching());
-        if facts.reached == Slot::ZERO || !is_unprotected || planted::is(Bug::CatchUpDropsDisputedState) {
+        if situation.reached == Slot::ZERO || !is_unprotected || planted::is(Bug::CatchUpDropsDisputedState) {
             return vec![];
         }
         if self.case.is_none() {
-            self.condemn(BEHIND.into(), vec![], Ground::Difference, facts);
+            self.condemn(BEHIND.into(), vec![], Ground::Difference, situation);
         }
         if let Some(case) = &mut self.case {
             case.is_behind = true;
             if case.failures == 0 {
-                case.phase = Phase::Waiting { until: facts.now };
+                case.phase = Phase::Waiting { until: situation.now };
             }
         }
         vec![Effect::RefuseSnapshot]
     }
 
     /// Takes the next step of a replacement, if it is due and the machine is available.
-    fn proceed(&mut self, facts: &Facts) -> Option<Effect> {
-        let now = facts.now;
-        let case = self.case.as_mut().filter(|case| is_waiting_over(case, now) && facts.has_snapshots)?;
-        let has_copy = match facts.machine {
+    fn proceed(&mut self, situation: &Situation) -> Option<Effect> {
+        let now = situation.now;
+        let case = self.case.as_mut().filter(|case| is_waiting_over(case, now) && situation.has_snapshots)?;
+        let has_copy = match situation.machine {
             Machine::Busy | Machine::Restoring => return None,
             // The part that is in memory has to catch up first, if it can.
             Machine::Uneven if !case.is_behind => return None,
-            Machine::Idle | Machine::Uneven => case.finding.is_set_aside || facts.reached == Slot::ZERO,
+            Machine::Idle | Machine::Uneven => case.finding.is_set_aside || situation.reached == Slot::ZERO,
             Machine::Broken => true,
         };
         if !has_copy {
             let is_second = self.replaced.as_ref().is_some_and(Replaced::protects_first_copy);
-            return Some(Effect::SetAside(Aside { slot: facts.reached, is_second }));
+            return Some(Effect::SetAside(Aside { slot: situation.reached, is_second }));
         }
         // After a crash, only the record protects the copy and reports the replacement.
-        match facts.record {
+        match situation.record {
             _ if case.finding.ground != Some(Ground::Difference) => {}
             Record::NoStore | Record::Durable => {}
             Record::Pending => return None,
             Record::Failed => {
-                self.fail("its record cannot be written".into(), facts);
+                self.fail("its record cannot be written".into(), situation);
                 return None;
             }
         }
-        let mut donors = facts.other_voters.clone().unwrap_or_default();
+        let mut donors = situation.other_voters.clone().unwrap_or_default();
         donors.extend(&case.finding.donors);
         donors.retain(|donor| case.accepts(*donor));
         case.phase = Phase::Fetching { bytes: 0, progress_at: now, heard_at: now };
@@ -314,7 +316,7 @@ impl State {
         Some(Effect::Fetch(donors))
     }
 
-    fn on_set_aside(&mut self, result: Result<Aside, CopyFailure>, facts: &Facts) {
+    fn on_set_aside(&mut self, result: Result<Aside, CopyFailure>, situation: &Situation) {
         let Some(case) = self.case.as_mut().filter(|case| matches!(case.phase, Phase::Waiting { .. })) else {
             return;
         };
@@ -324,15 +326,15 @@ impl State {
             Err(CopyFailure::Unsupported) => {}
             Err(CopyFailure::Unreadable(_)) if case.is_damaged => {}
             Err(CopyFailure::Unreadable(why) | CopyFailure::Unwritable(why)) => {
-                return self.fail(format!("the state cannot be set aside: {why}"), facts);
+                return self.fail(format!("the state cannot be set aside: {why}"), situation);
             }
         }
         case.finding.is_set_aside = true;
     }
 
     /// Evaluates the peers' answers, and asks again.
-    fn ask(&mut self, facts: &Facts) -> Vec<Effect> {
-        let now = facts.now;
+    fn ask(&mut self, situation: &Situation) -> Vec<Effect> {
+        let now = situation.now;
         if !self.asks() || now < self.ask_at {
             return vec![];
         }
@@ -343,16 +345,16 @@ impl State {
         let donor = donor.map(|(peer, _)| *peer);
         let are_all_unhealthy =
             |voters: &Vec<NodeId>| voters.iter().all(|it| answers.get(it) == Some(&false));
-        let is_last_copy = facts.other_voters.as_ref().is_some_and(are_all_unhealthy)
+        let is_last_copy = situation.other_voters.as_ref().is_some_and(are_all_unhealthy)
             && !planted::is(Bug::LastCopyIsWithheld);
         let mut effects = vec![Effect::Ask];
         match self.case.as_ref().map(|case| case.phase) {
-            _ if facts.machine == Machine::Restoring => {}
+            _ if situation.machine == Machine::Restoring => {}
             // The next check of the machine's health decides again.
-            Some(Phase::Tolerated) if donor.is_some() && facts.has_snapshots => self.case = None,
-            _ if is_last_copy => self.on_last_copy(facts),
-            Some(Phase::Fetching { .. }) => self.watch_fetch(donor.is_some(), facts),
-            _ if !facts.leads => {}
+            Some(Phase::Tolerated) if donor.is_some() && situation.has_snapshots => self.case = None,
+            _ if is_last_copy => self.on_last_copy(situation),
+            Some(Phase::Fetching { .. }) => self.watch_fetch(donor.is_some(), situation),
+            _ if !situation.leads => {}
             _ if self.condition() == Condition::Withheld => effects.push(Effect::HandOver(None)),
             // All replicas may refuse, and one of them must lead the rounds.
             _ if self.is_healthy() || self.condition().may_lead() => {}
@@ -361,23 +363,23 @@ impl State {
         effects
     }
 
-    fn on_last_copy(&mut self, facts: &Facts) {
-        self.note(&Evidence::LastCopy, facts);
+    fn on_last_copy(&mut self, situation: &Situation) {
+        self.note(&Evidence::LastCopy, situation);
         if let Some(mut case) = self.case.take_if(|case| case.phase != Phase::Tolerated) {
-            self.last = Some((facts.now, Err("no other voter has a healthy state".into())));
+            self.last = Some((situation.now, Err("no other voter has a healthy state".into())));
             case.phase = Phase::Tolerated;
             case.forget_donors();
             self.case = case.is_damaged.then_some(case);
         }
     }
 
-    fn watch_fetch(&mut self, has_donor: bool, facts: &Facts) {
-        let now = facts.now;
+    fn watch_fetch(&mut self, has_donor: bool, situation: &Situation) {
+        let now = situation.now;
         let Some(case) = &mut self.case else { return };
         let timeout = case.timeout();
         let Phase::Fetching { bytes, progress_at, heard_at } = &mut case.phase else { return };
-        if facts.fetched > *bytes {
-            *bytes = facts.fetched;
+        if situation.fetched > *bytes {
+            *bytes = situation.fetched;
             *progress_at = now;
         }
         if has_donor || *progress_at == now {
@@ -386,23 +388,26 @@ impl State {
         // The log cannot be trimmed during a fetch.
         if now.since(*heard_at) >= timeout || now.since(*progress_at) >= MAX_TIMEOUT {
             case.forget_donors();
-            self.fail("no healthy peer has provided a snapshot".into(), facts);
+            self.fail("no healthy peer has provided a snapshot".into(), situation);
         }
     }
 
-    fn fail(&mut self, why: String, facts: &Facts) {
-        self.last = Some((facts.now, Err(why)));
+    fn fail(&mut self, why: String, situation: &Situation) {
+        self.last = Some((situation.now, Err(why)));
         self.case.take_if(|case| case.is_voluntary());
         if let Some(case) = self.case.as_mut().filter(|case| case.phase != Phase::Tolerated) {
-            case.phase = Phase::Waiting { until: facts.now.plus(case.timeout().min(TIMEOUT * 6)) };
+            case.phase = Phase::Waiting { until: situation.now.plus(case.timeout().min(TIMEOUT * 6)) };
             case.failures = case.failures.saturating_add(1);
         }
     }
 
-    fn on_restored(&mut self, facts: &Facts) -> Vec<Effect> {
+    fn on_restored(&mut self, situation: &Situation) -> Vec<Effect> {
         let case = self.case.take();
         let behind = self.trust.has_differed().then(|| Finding { why: BEHIND.into(), ..Finding::default() });
-        self.note(&Evidence::Restored { is_adopted: case.as_ref().is_some_and(Case::is_voluntary) }, facts);
+        self.note(
+            &Evidence::Restored { is_adopted: case.as_ref().is_some_and(Case::is_voluntary) },
+            situation,
+        );
         let Some(finding) = case.map(|case| case.finding).or(behind) else { return vec![] };
         // Any later replacement is counted too, because it may overwrite the second copy.
         if self.replaced.is_some() || matches!(finding.ground, None | Some(Ground::Difference)) {
@@ -411,8 +416,8 @@ impl State {
         if self.completed.len() == MAX_REPAIRS {
             self.completed.pop_front();
         }
-        self.completed.push_back(facts.now);
-        self.last = Some((facts.now, Ok(finding.why.clone())));
+        self.completed.push_back(situation.now);
+        self.last = Some((situation.now, Ok(finding.why.clone())));
         vec![Effect::Repaired(finding.why)]
     }
 }
@@ -438,11 +443,11 @@ impl State {
 
     /// Whether a peer may take this state, at least soon.
     pub(super) fn is_healthy(&self) -> bool {
-        self.case.is_none() && (!self.trust.is_doubted() || self.trust.is_chosen())
+        self.case.is_none() && (!self.trust.is_suspect() || self.trust.is_chosen())
     }
 
     fn asks(&self) -> bool {
-        self.case.is_some() || self.trust.is_doubted()
+        self.case.is_some() || self.trust.is_suspect()
     }
 
     /// When the next [`Event::Tick`] is due at the latest.
@@ -503,6 +508,6 @@ fn is_waiting_over(case: &Case, now: Time) -> bool {
 }
 
 /// A handover is faster than the election that a leader's fetch would force.
-fn soonest_fetch(facts: &Facts) -> Time {
-    if facts.leads { facts.now.plus(INTERVAL) } else { facts.now }
+fn soonest_fetch(situation: &Situation) -> Time {
+    if situation.leads { situation.now.plus(INTERVAL) } else { situation.now }
 }

@@ -4,7 +4,7 @@ use std::{format, string::String, time::Duration, vec, vec::Vec};
 
 use super::{
     record::{Aside, Record, Saved},
-    state::{CopyFailure, Event, Facts, Machine, State},
+    state::{CopyFailure, Event, Machine, Situation, State},
     trust::{Evidence, Trust},
 };
 use crate::{
@@ -121,9 +121,9 @@ fn a_state_serves_until_a_difference_is_known_and_again_once_it_is_confirmed_or_
 }
 
 /// Runs a script on node 1 of three, and returns its condition and the names of its effects, apart from its questions.
-/// A number is a tick after that many more seconds, and a word with `:` changes a fact.
+/// A number is a tick after that many more seconds, and a word with `:` changes the situation.
 fn run(script: &str) -> String {
-    let mut facts = Facts {
+    let mut situation = Situation {
         now: at(0),
         other_voters: Some(vec![NodeId(2), NodeId(3)]),
         is_voter: true,
@@ -135,21 +135,21 @@ fn run(script: &str) -> String {
         record: Record::Durable,
         fetched: 0,
     };
-    let mut state = State::new(&Saved::default(), facts.now);
+    let mut state = State::new(&Saved::default(), situation.now);
     let mut effects = Vec::new();
     for word in script.split(' ') {
         let answer = |node, is_healthy| Event::Answer { from: NodeId(node), is_healthy };
         let event = match word {
-            _ if let Some(fact) = word.strip_prefix(':') => {
-                change(&mut facts, fact);
+            _ if let Some(name) = word.strip_prefix(':') => {
+                change(&mut situation, name);
                 continue;
             }
             "restart" => {
-                state = State::new(&state.saved(), facts.now);
+                state = State::new(&state.saved(), situation.now);
                 continue;
             }
             _ if let Ok(seconds) = word.parse() => {
-                facts.now = facts.now.plus(Duration::from_secs(seconds));
+                situation.now = situation.now.plus(Duration::from_secs(seconds));
                 Event::Tick
             }
             "stable-refuted" => {
@@ -168,7 +168,7 @@ fn run(script: &str) -> String {
             "restored" => Event::Restored,
             _ => Event::Evidence(evidence(word)),
         };
-        effects.extend(state.step(event, &facts).iter().map(|effect| format!("{effect:?}")));
+        effects.extend(state.step(event, &situation).iter().map(|effect| format!("{effect:?}")));
     }
     let names = effects.iter().filter_map(|effect| effect.split('(').next()).filter(|name| *name != "Ask");
     let report = state.replaced.is_some().then_some("reported");
@@ -176,18 +176,18 @@ fn run(script: &str) -> String {
     [condition.as_str()].into_iter().chain(names).chain(report).collect::<Vec<_>>().join(" ")
 }
 
-fn change(facts: &mut Facts, name: &str) {
+fn change(situation: &mut Situation, name: &str) {
     match name {
-        "leads" => facts.leads = true,
-        "new" => facts.is_voter = false,
-        "alone" => facts.other_voters = Some(vec![]),
-        "no-snapshots" => facts.has_snapshots = false,
-        "busy" => facts.machine = Machine::Busy,
-        "broken" => facts.machine = Machine::Broken,
-        "restoring" => facts.machine = Machine::Restoring,
-        "unsaved" => facts.record = Record::Pending,
-        "unsavable" => facts.record = Record::Failed,
-        _ => panic!("unknown fact {name}"),
+        "leads" => situation.leads = true,
+        "new" => situation.is_voter = false,
+        "alone" => situation.other_voters = Some(vec![]),
+        "no-snapshots" => situation.has_snapshots = false,
+        "busy" => situation.machine = Machine::Busy,
+        "broken" => situation.machine = Machine::Broken,
+        "restoring" => situation.machine = Machine::Restoring,
+        "unsaved" => situation.record = Record::Pending,
+        "unsavable" => situation.record = Record::Failed,
+        _ => panic!("unknown name {name}"),
     }
 }
 

@@ -106,8 +106,8 @@ impl Trust {
             return Self::Confirmed;
         }
         let needs = self.needs().max(ruling.difference.unwrap_or_default());
-        let outvoted = |doubt: &str| {
-            let why = format!("it differed from the majority's at slot {}{doubt}", ruling.round.slot);
+        let outvoted = |caveat: &str| {
+            let why = format!("it differed from the majority's at slot {}{caveat}", ruling.round.slot);
             Self::Outvoted { needs, why }
         };
         match (self, &ruling.vote) {
@@ -119,7 +119,7 @@ impl Trust {
             _ if ruling.declines_repair => Self::Challenged { needs, until: None },
             (_, Vote::Refuted(_)) => outvoted(""),
             (Self::Outvoted { why, .. }, Vote::Outvoted(_)) => Self::Outvoted { needs, why },
-            (_, Vote::Outvoted(doubt)) => outvoted(&format!(", which proves nothing because {doubt}")),
+            (_, Vote::Outvoted(caveat)) => outvoted(&format!(", which proves nothing because {caveat}")),
             _ if planted::is(Bug::DisputedStateServes) => Self::Challenged { needs, until: None },
             (Self::Challenged { until: Some(until), .. }, Vote::Pending(_)) => {
                 Self::Challenged { needs, until: Some(until) }
@@ -162,7 +162,7 @@ impl Trust {
     }
 
     /// Whether it refuses clients for a reason other than being new.
-    pub(super) const fn is_doubted(&self) -> bool {
+    pub(super) const fn is_suspect(&self) -> bool {
         !matches!(self.condition(), Condition::Serving | Condition::Unconfirmed)
     }
 

@@ -31,7 +31,13 @@ fn a_database_that_is_deleted_on_all_nodes_stops_the_writes_and_is_rescued() {
             });
         }
         (1..=3).for_each(|node| _ = eventually("files_lost", || status(&cluster, node)));
+        let refusal = stock(&cluster, 2, r#"{"Restock":["nails",1]}"#);
+        assert!(refusal.contains("has lost its files") && refusal.ends_with(" 503"), "{refusal}");
         cluster.expect(&cluster.remote("backup save rescue.backup"), 0, "'files_lost'");
+        for node in 1..=3 {
+            let path = cluster.path(&format!("{node}/{entry}"));
+            assert!(!path.exists(), "the backup has created {} again", path.display());
+        }
         cluster.bootstrap("--restore rescue.backup");
         assert_eq!(stock(&cluster, 1, r#"{"Order":["nails",1]}"#), "8 200");
     }
