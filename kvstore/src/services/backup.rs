@@ -70,6 +70,10 @@ impl Backups {
             verifiers.push(verifier);
         }
         let indexes: Vec<_> = replicas.iter().map(|replica| replica.index as u32).collect();
+        let node = replicas
+            .first()
+            .map(|replica| format!("on node {}, ", replica.group().node()))
+            .unwrap_or_default();
         let (chunks, stream) = mpsc::channel(BUFFERED_CHUNKS);
         let (described, completed) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
@@ -80,7 +84,8 @@ impl Backups {
             let mut writer = ChunkWriter::new(chunks);
             if let Err(error) = backup::write(&mut writer, &header, groups, verifiers) {
                 // The usual cause is that the client has gone, in which case this send fails too.
-                let _ = writer.chunks.blocking_send(Err(error));
+                let _ =
+                    writer.chunks.blocking_send(Err(io::Error::new(error.kind(), format!("{node}{error}"))));
             }
             drop(permit);
         });

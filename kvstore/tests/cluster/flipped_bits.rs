@@ -128,6 +128,28 @@ fn a_backup_fails_on_a_damaged_value_and_the_node_is_repaired() {
 }
 
 #[test]
+fn a_rescue_that_has_failed_on_a_damaged_value_is_repeated_on_another_node() {
+    let cluster = Cluster::start(3, &[]);
+    store(&cluster, &VALUES[..1]);
+    flip(&cluster, 1);
+    (1..=3).for_each(|node| eventually("the deletion", || fs::remove_dir_all(cluster.data_dir(node))));
+    let wait_for = |node, text: &str| {
+        eventually(text, || {
+            let status = cluster.status(node).map_err(|error| error.to_string())?.to_string();
+            if status.contains(text) { Ok(()) } else { Err(status) }
+        });
+    };
+    (1..=3).for_each(|node| wait_for(node, "files_lost"));
+    let file = cluster.directory.path().join("backup").display().to_string();
+    let (is_saved, report) = command(&cluster, 1, &["backup", "save", &file]);
+    assert!(!is_saved && report.contains("on node 1, the value"), "{report}");
+    wait_for(1, "no longer matches its digest");
+    let endpoints: Vec<_> = (0..3).map(|index| format!("{HOST}:{}", cluster.resp[index])).collect();
+    let output = run(&["backup", "save", &file, "--endpoints", &endpoints.join(",")]);
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn the_only_node_saves_no_damaged_value_and_a_restart_repairs_it() {
     for flags in [&[][..], &["--value-cache", "16mb"]] {
         let mut cluster = Cluster::start(1, &[&["--snapshot-tail", "0"], flags].concat());

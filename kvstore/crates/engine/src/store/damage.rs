@@ -35,7 +35,7 @@ impl Damage {
     pub(crate) fn report_record(&self, record: &Record) -> io::Error {
         let key = &record.key()[..record.key().len().min(MAX_SHOWN_KEY_BYTES)];
         self.report(format!(
-            "the value of the key \"{}\" no longer matches its digest; check this node's memory, and restart it",
+            "the value of the key \"{}\" no longer matches its digest; check this node's memory, and restart it unless it has lost its files",
             key.escape_ascii()
         ))
     }
@@ -67,7 +67,7 @@ impl Damage {
             parts.into_iter().filter(|(_, is_intact)| !is_intact).map(|(name, _)| name).collect();
         if let Some(name) = damaged.first() {
             self.report(format!(
-                "the digest of {name} no longer matches; check this node's memory, and restart it"
+                "the digest of {name} no longer matches; check this node's memory, and restart it unless it has lost its files"
             ));
         }
         damaged

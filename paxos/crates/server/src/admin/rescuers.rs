@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use paxos::node::Condition;
+use paxos::{alarm::AlarmKind, node::Condition};
 use serde::Deserialize as _;
 
 use super::report::{FullReport, GroupReport};
@@ -19,7 +19,12 @@ pub fn rescuers<'a>(
             |it: &GroupReport| Condition::deserialize(full.conditions.get(&it.group.to_string())?).ok();
         // A replica that has failed at a poison command can replay its log.
         let refuses = replicas().any(|it| it.halted || condition(it).is_some_and(Condition::allows_rescue));
-        let is_wrong = replicas().any(|it| condition(it) == Some(Condition::Withheld));
+        // The condition of a node that has lost its files says nothing about its state.
+        let has_alarm = full.alarm_details.iter().flatten().any(|alarm| {
+            matches!(alarm.kind(), Some(AlarmKind::Withheld | AlarmKind::StateDamaged))
+                && replicas().any(|it| alarm.group == Some(it.group))
+        });
+        let is_wrong = has_alarm || replicas().any(|it| condition(it) == Some(Condition::Withheld));
         let applied = replicas().fold(0, |sum: u64, it| sum.saturating_add(it.applied));
         refuses.then(|| ((is_wrong, Reverse(applied)), endpoint.clone()))
     };
@@ -37,11 +42,14 @@ mod tests {
         let nodes = [
             ("serving", Condition::Serving, 9),
             ("withheld", Condition::Withheld, 9),
+            ("damaged", Condition::FilesLost, 8),
             ("behind", Condition::FilesLost, 7),
             ("ahead", Condition::FilesLost, 8),
         ];
         let reports = nodes.map(|(name, condition, applied)| {
+            let alarm = serde_json::json!({"kind": AlarmKind::Withheld.name(), "group": 1, "text": ""});
             let full = serde_json::json!({
+                "alarm_details": Vec::from_iter((name == "damaged").then_some(alarm)),
                 "node_id": 1, "cluster_id": "c", "version": "", "storage": "wal", "uptime_seconds": 1,
                 "ready": false, "alarms": [], "conditions": {"1": condition}, "groups": [{
                     "group": 1, "is_leader": false, "leader": null, "ballot": {"round": 1, "node": 1},
@@ -52,7 +60,7 @@ mod tests {
             (name.to_owned(), FullReport::deserialize(full).unwrap())
         });
         let order = |group| rescuers(reports.iter().map(|(name, full)| (name, full)), group);
-        assert_eq!(order(None), ["ahead", "behind", "withheld"]);
+        assert_eq!(order(None), ["ahead", "behind", "withheld", "damaged"]);
         assert_eq!(order(Some(1)), order(None));
         assert!(order(Some(2)).is_empty());
     }
