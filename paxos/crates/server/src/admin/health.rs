@@ -86,7 +86,14 @@ impl Verdict {
                 .into_iter()
                 .find_map(&first);
         let lost = first(AlarmKind::NoMajority).map(|(_, sentence)| (Health::Down, sentence));
-        let disputed = first(AlarmKind::StateDisputed).map(|_| {
+        let disputed = first(AlarmKind::StateDisputed).map(|(node, _)| {
+            if groups.values().all(|replicas| !is_undecided(reports, replicas)) {
+                let advice = format!("see '{program} member diff'");
+                return (
+                    Health::Down,
+                    format!("the replicas differ: node {node} does not serve, but others do; {advice}"),
+                );
+            }
             let advice = format!(
                 "see where with '{program} member diff', and choose a state with '{program} member adopt ID'"
             );
@@ -134,6 +141,22 @@ fn replicas_by_group<'a>(reports: &'a [Diagnosis<'_>]) -> BTreeMap<u32, Vec<(u64
 
 fn condition(reports: &[Diagnosis<'_>], node: u64, group: &GroupReport) -> Condition {
     reports.iter().find(|it| it.node_id == node).map_or(Condition::Serving, |it| it.condition(group))
+}
+
+/// Whether a replica is disputed, and no other serves. One that has missed the decision still reports a dispute.
+fn is_undecided(reports: &[Diagnosis<'_>], replicas: &[(u64, &GroupReport)]) -> bool {
+    let is_disputed = |(node, group): &(u64, &GroupReport)| {
+        let mut alarms = reports
+            .iter()
+            .filter(|it| it.node_id == *node)
+            .flat_map(|it| it.alarms_of(AlarmKind::StateDisputed));
+        alarms.any(|alarm| alarm.group == Some(group.group))
+    };
+    let serves = |replica @ (node, group): &(u64, &GroupReport)| {
+        let has_data = group.members.iter().any(|it| it.id == *node && it.role == "voter");
+        has_data && !is_disputed(replica) && condition(reports, *node, group).serves()
+    };
+    replicas.iter().any(is_disputed) && !replicas.iter().any(serves)
 }
 
 /// Whether rebuilding a quarantined node cannot help.
@@ -417,6 +440,16 @@ mod tests {
                 matches!(kind, AlarmKind::StateDisputed | AlarmKind::StateDiffers | AlarmKind::NoMajority);
             check(&all, if is_down { Health::Down } else { Health::Warning }, "");
         }
+    }
+
+    #[test]
+    fn the_headline_asks_for_a_choice_only_while_no_voter_serves() {
+        let mut all = three(Some(1));
+        enter(&mut all[2], Condition::Disputed, AlarmKind::StateDisputed);
+        check(&all, Health::Down, "the replicas differ: node 3 does not serve, but others do");
+        enter(&mut all[0], Condition::Disputed, AlarmKind::StateDisputed);
+        enter(&mut all[1], Condition::Disputed, AlarmKind::StateDisputed);
+        check(&all, Health::Down, "the replicas differ, and no majority confirms a state");
     }
 
     #[test]
