@@ -41,7 +41,7 @@ pub(crate) struct Replica {
     writer: Writer,
     platform: Arc<dyn Platform>,
     request_timeout: Duration,
-    /// The writes that are in [`wait_for_leader`](Self::wait_for_leader).
+    /// The writes that wait for a leader, and have not been proposed.
     parked: AtomicUsize,
     interleaved_reads: OnceLock<InterleavedReads>,
     /// Set if this node keeps values on disk.
@@ -93,8 +93,8 @@ impl Replica {
         *self.leader.borrow()
     }
 
-    /// Waits until there is a leader, or until requests fail for another reason than the lack of one.
-    pub(crate) async fn wait_for_leader(&self, writes: usize) {
+    /// Counts these writes as [parked](Self::parked) until the result is dropped.
+    pub(crate) fn park(&self, writes: usize) -> impl Drop + '_ {
         struct Parked<'a>(&'a AtomicUsize, usize);
         impl Drop for Parked<'_> {
             fn drop(&mut self) {
@@ -102,7 +102,12 @@ impl Replica {
             }
         }
         self.parked.fetch_add(writes, Relaxed);
-        let _parked = Parked(&self.parked, writes);
+        Parked(&self.parked, writes)
+    }
+
+    /// Waits until there is a leader, or until requests fail for another reason than the lack of one.
+    pub(crate) async fn wait_for_leader(&self, writes: usize) {
+        let _parked = self.park(writes);
         // The read also wakes a quiesced group.
         let read = async {
             if !matches!(

@@ -300,7 +300,8 @@ impl<'a> Connection<'a> {
     /// Moves the queued push messages to the replies. Returns whether any did not fit.
     async fn take_pushes(&mut self) -> Result<bool, Failure> {
         let due = self.session.handle.outbox.bytes();
-        if !self.env.services.auth.release_pushes_to(&mut self.session).await {
+        let has_data = self.session.handle.outbox.has_data();
+        if has_data && !self.env.services.auth.release_pushes_to(&mut self.session).await {
             // The client may have killed itself, and still gets that reply.
             self.socket.try_flush()?;
             return Err(Failure::Dropped(

@@ -123,7 +123,7 @@ pub(super) struct Pipeline {
     answered: usize,
     /// When the commands were read.
     started: Instant,
-    /// How long after `started` the lease on the users is known to last.
+    /// How long after `started` the lease on the users is known to last, unless the machine has been suspended since.
     lease: Duration,
     /// The node has had the lease since this pipeline last waited, so changes may start.
     may_change: bool,
@@ -157,18 +157,14 @@ impl Pipeline {
     pub(super) fn begin_window(&mut self, is_extended: bool) -> Instant {
         self.batch.begin_window(is_extended);
         self.has_missed_lease = false;
-        self.restart_clock();
+        self.started = Instant::now();
         self.started
     }
 
-    fn restart_clock(&mut self) {
-        self.started = Instant::now();
-        self.lease = Duration::ZERO;
-    }
-
-    /// Must be called after any wait for the client, which may have outlasted the lease.
+    /// Must be called after any wait, which may have outlasted the lease.
     pub(super) const fn resume(&mut self) {
         self.may_change = false;
+        self.lease = Duration::ZERO;
     }
 
     /// Whether the node has the lease on its users at this time after `started`.
@@ -337,7 +333,8 @@ impl Pipeline {
         }
         if !self.may_change && self.needs_lease_to_start(spec, args, env) {
             let mut allowed = Ok(());
-            if !self.is_leased(self.started.elapsed(), env) {
+            // A lease that is read here is not kept for the replies, which come after a wait.
+            if self.started.elapsed() >= services.auth.users.lease.left(self.started) {
                 match Box::pin(self.await_lease(spec, io)).await {
                     ControlFlow::Break(is_accepted) => return is_accepted,
                     ControlFlow::Continue(leased) => allowed = leased,
@@ -647,9 +644,9 @@ impl Pipeline {
         };
         if may_block {
             // Time spent blocked is not latency.
-            self.restart_clock();
+            self.started = Instant::now();
         }
-        self.may_change = false;
+        self.resume();
         if spec.flags.has(Flags::WRITE) && spec.keys.is_none() {
             *self.local.written = (0..env.cluster.replicas.groups()).collect();
         }
@@ -660,6 +657,7 @@ impl Pipeline {
         if result.is_ok() && guards_reply(spec, args) && !self.is_released(call, elapsed, env) {
             result = Box::pin(self.release_reply(call, &self.handler_reply, elapsed, io)).await;
         }
+        self.lease = Duration::ZERO;
         if version != auth.users.version() {
             auth.review(io.session);
         }
@@ -708,6 +706,7 @@ impl Pipeline {
         self.read_keys = 0;
         self.only_group = None;
         self.may_change = false;
+        self.lease = Duration::ZERO;
         !io.session.is_closed()
     }
 
@@ -730,6 +729,7 @@ impl Pipeline {
                         streak.count(env, elapsed);
                         self.batch.submit_reads(env.cluster).await;
                         elapsed = self.started.elapsed();
+                        self.lease = Duration::ZERO;
                     }
                     let is_interleaved = matches!(pending, Pending::Interleaved(..));
                     let mut result = if is_interleaved {

@@ -70,12 +70,12 @@ fn a_password_file_that_the_stored_password_overrides_is_reported() {
     eventually("logging in", || {
         Some(Client::of_node(cluster.resp[0]).say("AUTH first")).filter(|it| it != "+OK").map_or(Ok(()), Err)
     });
-    let is_reported = || cluster.log(1).contains("--password-file is ignored");
+    let is_reported = || cluster.log(1).contains("stale_password");
     assert!(!is_reported());
     let mut client = Client::of_node(cluster.resp[0]);
     client.say("AUTH first");
     assert_eq!(client.say("CONFIG SET requirepass second"), "+OK");
-    eventually("the warning is logged", || is_reported().then_some(()).ok_or("not yet"));
+    eventually("the alarm is raised", || is_reported().then_some(()).ok_or("not yet"));
 }
 
 #[test]

@@ -1,11 +1,10 @@
 //! Gives the default user the password that a node was started with, once per change of that password.
 //!
 //! A file in the data directory has the hash of the password of the node's last start. A different one is added to the
-//! default user, and the earlier ones are removed once every member has been restarted. Without that file nothing is
+//! default user, and all others are removed once every member has been restarted. Without that file nothing is
 //! known to have changed, so a new disk or an upgrade cannot bring back a password that `CONFIG SET` has removed.
 
 use std::{
-    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     time::Duration,
@@ -24,18 +23,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     password: Option<String>,
-    /// The node's earlier passwords, which the default user may still have.
-    replaced: BTreeSet<String>,
+    /// The node has had another password, and the default user may still have others than this one.
+    is_replacing: bool,
 }
 
 impl Record {
     /// The record after a start with `password`, and whether the default user must get that password first.
     fn next(last: Option<&Self>, password: Option<String>) -> (Self, bool) {
         let Some(last) = last else { return (Self { password, ..Self::default() }, false) };
-        let earlier = last.replaced.iter().chain(&last.password);
-        let replaced = earlier.filter(|hash| Some(*hash) != password.as_ref()).cloned().collect();
+        let is_replacing = last.is_replacing || (last.password.is_some() && password != last.password);
         let is_new = password.is_some() && password != last.password;
-        (Self { password, replaced }, is_new)
+        (Self { password, is_replacing }, is_new)
     }
 
     /// One line of JSON and one with its hash: a damaged record must not look like another password.
@@ -81,7 +79,7 @@ impl GivenPassword {
         self.is_new
     }
 
-    /// Stores a new password, and removes the replaced ones once `is_settled`: all members have the new one.
+    /// Stores a new password, and removes the others once `is_settled`: all members have the new one.
     pub(crate) async fn apply(
         &self,
         auth: &Auth,
@@ -94,13 +92,13 @@ impl GivenPassword {
         if self.stored.as_ref() != Some(&self.record) {
             self.save(platform, &self.record).await;
         }
-        if self.record.password.is_none() || self.record.replaced.is_empty() {
+        if self.record.password.is_none() || !self.record.is_replacing {
             return;
         }
-        while !is_settled() || auth.remove_replaced_passwords(&self.record.replaced).await.is_err() {
+        while !is_settled() || auth.remove_other_passwords().await.is_err() {
             sleep(RETRY_DELAY).await;
         }
-        self.save(platform, &Record { replaced: BTreeSet::new(), ..self.record.clone() }).await;
+        self.save(platform, &Record { is_replacing: false, ..self.record.clone() }).await;
     }
 
     /// Retries, because a node can start on a full disk.
@@ -124,33 +122,30 @@ impl GivenPassword {
 mod tests {
     use super::*;
 
-    fn record(password: Option<&str>, replaced: &[&str]) -> Record {
-        Record {
-            password: password.map(Into::into),
-            replaced: replaced.iter().map(|&it| it.into()).collect(),
-        }
+    fn record(password: Option<&str>, is_replacing: bool) -> Record {
+        Record { password: password.map(Into::into), is_replacing }
     }
 
     #[test]
     fn only_a_password_that_differs_from_that_of_the_last_start_is_new() {
-        for (last, password, replaced, is_new) in [
-            (None, Some("a"), &[][..], false),
-            (Some(record(Some("a"), &[])), Some("a"), &[], false),
-            (Some(record(None, &[])), Some("a"), &[], true),
-            (Some(record(Some("a"), &[])), Some("b"), &["a"], true),
-            (Some(record(Some("b"), &["a"])), Some("b"), &["a"], false),
-            (Some(record(Some("b"), &["a"])), Some("c"), &["a", "b"], true),
-            (Some(record(Some("b"), &["a"])), Some("a"), &["b"], true),
-            (Some(record(Some("a"), &[])), None, &["a"], false),
+        for (last, password, is_replacing, is_new) in [
+            (None, Some("a"), false, false),
+            (Some(record(Some("a"), false)), Some("a"), false, false),
+            (Some(record(None, false)), Some("a"), false, true),
+            (Some(record(Some("a"), false)), Some("b"), true, true),
+            (Some(record(Some("b"), true)), Some("b"), true, false),
+            (Some(record(Some("b"), true)), Some("c"), true, true),
+            (Some(record(Some("b"), true)), Some("a"), true, true),
+            (Some(record(Some("a"), false)), None, true, false),
         ] {
             let next = Record::next(last.as_ref(), password.map(Into::into));
-            assert_eq!(next, (record(password, replaced), is_new), "{last:?}");
+            assert_eq!(next, (record(password, is_replacing), is_new), "{last:?}");
         }
     }
 
     #[test]
     fn no_flipped_bit_yields_another_record() {
-        let record = record(Some("b"), &["a"]);
+        let record = record(Some("b"), true);
         let bytes = record.encode().into_bytes();
         assert_eq!(Record::decode(&bytes), Some(record.clone()));
         for bit in 0..8 * bytes.len() {

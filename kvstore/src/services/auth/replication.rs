@@ -44,8 +44,8 @@ const LOGIN_LEASE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Slows down password guessing over HTTP.
 const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
 
-const STALE_PASSWORD: &str = "the default user no longer has the password that this node was started with, but that \
-    password still protects the peer port; put the current one into --password-file, and restart the nodes one at a time";
+const STALE_PASSWORD: &str = "the default user does not have the password that this node was started with, but that \
+    password protects the peer port; put the current one into --password-file, and restart the nodes one at a time";
 const NOT_ENFORCED: RequestError = RequestError::Unknown(
     "the change is stored, but too few nodes have confirmed it, so others may still use the old permissions; repeat it",
 );
@@ -73,6 +73,8 @@ impl Auth {
         clients: Arc<Clients>,
         pubsub: Arc<PubSub>,
     ) -> Self {
+        let platform = Arc::clone(&cluster.platform);
+        users.lease.set_wall_clock(move || platform.unix_time());
         Self {
             users,
             cluster,
@@ -157,6 +159,7 @@ impl Auth {
 
     /// Waits for the lease, before a command that [needs it](super::guards_start) is checked again and starts.
     pub(crate) async fn await_lease(&self, limit: Duration) -> Result<(), RequestError> {
+        let _parked = self.cluster.replicas.first().map(|first| first.park(1));
         if self.users.lease.wait(Instant::now(), limit).await {
             return Ok(());
         }
@@ -479,14 +482,11 @@ impl Auth {
         Ok(())
     }
 
-    /// Removes these hashes from the default user, unless an operator has replaced the node's password meanwhile.
-    pub(super) async fn remove_replaced_passwords(
-        &self,
-        hashes: &BTreeSet<String>,
-    ) -> Result<(), RequestError> {
+    /// Leaves the default user only the node's password, unless an operator has replaced that meanwhile.
+    pub(super) async fn remove_other_passwords(&self) -> Result<(), RequestError> {
         let remove = |user: &mut User| {
-            if self.users.password().is_some_and(|password| user.has_password(password)) {
-                hashes.iter().for_each(|hash| _ = user.apply(&format!("!{hash}")));
+            if let Some(password) = self.users.password().filter(|password| user.has_password(password)) {
+                let _ = user.apply("resetpass").and_then(|()| user.apply(&format!(">{password}")));
             }
         };
         self.change_default(remove).await.map(drop)

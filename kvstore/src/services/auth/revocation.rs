@@ -68,7 +68,7 @@ impl LeasedSlots {
     }
 
     async fn record(&self, cluster: &Cluster, users: &Users) {
-        let is_leased = || !users.lease.peek(Instant::now()).is_zero();
+        let is_leased = || users.lease.peek(Instant::now());
         if is_leased()
             && let Some(slots) = Self::read(cluster).await
             && is_leased()

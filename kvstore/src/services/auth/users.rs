@@ -386,12 +386,11 @@ impl Users {
             return Ok(());
         }
         if !self.are_known() {
-            if !spec.is_diagnostic(args) {
-                return Err(Self::not_loaded());
-            }
             // `PING` is a liveness probe.
-            let needs_login = self.is_unauthenticated(session) && spec.name != "ping";
-            return if needs_login { Err(LOGIN_REQUIRED) } else { Ok(()) };
+            if self.is_unauthenticated(session) && spec.name != "ping" {
+                return Err(LOGIN_REQUIRED);
+            }
+            return if spec.is_diagnostic(args) { Ok(()) } else { Err(Self::not_loaded()) };
         }
         if self.rejects_remote(session) {
             session.close();

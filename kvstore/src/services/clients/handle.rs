@@ -112,7 +112,16 @@ impl ClientHandle {
 
     /// Queues a push message, or disconnects the client if it has fallen too far behind.
     pub(crate) fn push(&self, message: &Bytes) {
-        if self.outbox.put(message) {
+        self.notify_of_push(self.outbox.put(message));
+    }
+
+    /// Like [`push`](Self::push), for a message that reveals nothing, and must also leave a node without a majority.
+    pub(crate) fn push_notice(&self, message: &Bytes) {
+        self.notify_of_push(self.outbox.put_notice(message));
+    }
+
+    fn notify_of_push(&self, is_queued: bool) {
+        if is_queued {
             self.wakeup.notify_one();
         } else {
             self.disconnect(Disconnect::PushLimit);

@@ -34,6 +34,8 @@ struct Queue {
     pushes: VecDeque<Bytes>,
     above_soft_limit_since: Option<Instant>,
     has_overflowed: bool,
+    /// Whether a message other than a [notice](Outbox::put_notice) has been queued since it was last empty.
+    has_data: bool,
 }
 
 impl Outbox {
@@ -54,6 +56,21 @@ impl Outbox {
     /// call.
     pub(crate) fn put(&self, push: &Bytes) -> bool {
         let mut queue = self.lock();
+        queue.has_data = true;
+        self.append(push, queue)
+    }
+
+    /// Like [`put`](Self::put), for a message that any user may see.
+    pub(super) fn put_notice(&self, push: &Bytes) -> bool {
+        self.append(push, self.lock())
+    }
+
+    /// Whether the messages may need the user's permissions to be current.
+    pub(crate) fn has_data(&self) -> bool {
+        self.lock().has_data
+    }
+
+    fn append(&self, push: &Bytes, mut queue: MutexGuard<'_, Queue>) -> bool {
         let bytes = self.bytes() + push.len();
         let is_overdue =
             queue.above_soft_limit_since.is_some_and(|since| since.elapsed() > self.limits.soft_time());
@@ -103,7 +120,7 @@ impl Outbox {
         loop {
             let due = self.bytes();
             let mut has_more = false;
-            if due > 0 && release().await {
+            if due > 0 && (!self.has_data() || release().await) {
                 has_more = self.take(due, resp3, replies);
             }
             // A socket error surfaces when the command's reply is written.
@@ -136,6 +153,7 @@ impl Outbox {
 
     fn set_bytes(&self, bytes: usize, queue: &mut Queue) {
         self.bytes.store(bytes, Relaxed);
+        queue.has_data &= bytes > 0;
         let since = queue.above_soft_limit_since;
         queue.above_soft_limit_since =
             (bytes > self.limits.soft_bytes()).then(|| since.unwrap_or_else(Instant::now));

@@ -14,10 +14,16 @@ impl Invalidation {
     /// RESP2 has no pushes. A RESP2 client gets a Pub/Sub message instead, and only if it is a `REDIRECT`
     /// target.
     pub(super) fn deliver(&self, session: &Session, is_redirected: bool) {
-        if session.resp3 {
-            session.handle.push(&self.encode(&[b"invalidate"], write::NULL));
+        let message = if session.resp3 {
+            self.encode(&[b"invalidate"], write::NULL)
         } else if is_redirected && session.handle.is_subscribed() {
-            session.handle.push(&self.encode(&[b"message", b"__redis__:invalidate"], b"$-1\r\n"));
+            self.encode(&[b"message", b"__redis__:invalidate"], b"$-1\r\n")
+        } else {
+            return;
+        };
+        match self {
+            Self::Keys(_) => session.handle.push(&message),
+            Self::All => session.handle.push_notice(&message),
         }
     }
 
