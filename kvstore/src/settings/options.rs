@@ -55,11 +55,11 @@ pub struct UpgradeOptions {
     pub hold_level: bool,
 }
 
-/// Access control before the cluster has stored any user.
+/// The passwords of a node, and protected mode.
 #[derive(Clone, Debug, Default, Args)]
 pub struct AccessOptions {
-    /// File with the password of the user `default` in a new cluster. It has no effect once the cluster
-    /// stores users: use ACL SETUSER then
+    /// A file whose first line is the password of the peer port and of the user `default`, the same on all nodes.
+    /// If the cluster stores a password for that user already, give that one
     #[arg(long, env = "KVSTORE_PASSWORD_FILE", value_name = "FILE", help_heading = "Access")]
     pub password_file: Option<PathBuf>,
     /// The password in that file.

@@ -57,6 +57,7 @@ fn a_password_is_added_and_then_changed_one_node_at_a_time() {
         assert!(client.say("ACL SETUSER default nopass").contains("started with a password"));
         assert!(Client::of_node(cluster.resp[node - 1]).say("GET n").starts_with("-NOAUTH"));
     }
+    execute(&cluster, 1, "first", "ACL SETUSER default >lost");
     give(&mut cluster, "second");
     for node in 1..=3 {
         execute(&cluster, node % 3 + 1, "first", "INCR n");
@@ -67,6 +68,7 @@ fn a_password_is_added_and_then_changed_one_node_at_a_time() {
         eventually("the old password ends", || {
             is_rejected(&cluster, node, "first").then_some(()).ok_or(node)
         });
+        assert!(is_rejected(&cluster, node, "lost"));
         wait_for_alarm(&mut execute(&cluster, node, "second", "GET n"), false);
     }
 }

@@ -127,3 +127,12 @@ fn an_unknown_storage_engine_is_reported_once() {
     assert_eq!((output.status.code(), text.lines().count()), (Some(2), 1), "{text}");
     assert!(text.contains("--storage"), "{text}");
 }
+
+#[test]
+fn a_demo_refuses_a_password_that_it_would_ignore() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "secret").unwrap();
+    let output = kvstore(&["demo", "--password-file"]).arg(file.path()).output().unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a demo has no password"));
+}

@@ -84,7 +84,12 @@ pub(crate) async fn offer(
     }
     stream.write_all(&offers).await?;
 
-    let wrong = || HandshakeError::Password("it has another password");
+    let why = if keyring.has_password() {
+        "it has another password"
+    } else {
+        "it has a password, and this process none"
+    };
+    let wrong = || HandshakeError::Password(why);
     let index = usize::from(stream.read_u8().await?);
     let (key, mut handshake) = handshakes.into_iter().nth(index).ok_or_else(wrong)?;
     let mut second = [0; SECOND_BYTES];

@@ -109,10 +109,20 @@ impl Manifest {
         Some(path.file_stem()?.to_string_lossy().into_owned())
     }
 
+    /// Whether release 0.2.6 or an earlier one was the last to run on `directory`. A running node keeps the manifest in its
+    /// own spelling, and theirs lacks the final empty line.
+    pub(crate) fn is_from_earlier_release(program: Program, directory: &Path) -> bool {
+        state_file::read(&Self::path(program, directory))
+            .ok()
+            .flatten()
+            .is_some_and(|text| !text.ends_with("\n\n"))
+    }
+
     /// Replaces the manifest atomically and durably.
     pub(crate) fn write(&self, program: Program, directory: &Path) -> Result<(), StartError> {
-        let write =
-            || state_file::write(&Self::path(program, directory), &serde_json::to_string_pretty(self)?);
+        let write = || {
+            state_file::write(&Self::path(program, directory), &(serde_json::to_string_pretty(self)? + "\n"))
+        };
         write().map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
     }
 

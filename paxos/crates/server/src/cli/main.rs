@@ -5,7 +5,7 @@
 
 use std::{ffi::OsString, process::ExitCode};
 
-use clap::{ArgMatches, Args as _, Command, FromArgMatches, Subcommand};
+use clap::{ArgMatches, Args as _, Command, FromArgMatches, Subcommand, parser::ValueSource};
 
 #[cfg(feature = "tls")]
 use super::certs;
@@ -115,7 +115,14 @@ fn run(mut own: impl CommandLine, command: Command, matches: &ArgMatches, warnin
     while let Some((_, inner)) = flags.subcommand() {
         flags = inner;
     }
-    // The nodes of a demo speak plaintext.
+    // The nodes of a demo speak plaintext, and have no password. A variable may be meant for another cluster.
+    let has_flag =
+        |id| flags.try_contains_id(id).is_ok() && flags.value_source(id) == Some(ValueSource::CommandLine);
+    if name == "demo" && has_flag("password_file") {
+        return Err(Failure::usage(format!(
+            "a demo has no password; remove --password-file, or use '{program} serve'"
+        )));
+    }
     let certificates = if LOCAL.contains(&name) || name == "demo" { None } else { certificates(flags)? };
     let protocol = (!LOCAL.contains(&name)).then(|| own.log_in(certificates.clone(), flags)).transpose()?;
     let protocol = || protocol.expect("the subcommand is not local");

@@ -1,7 +1,8 @@
 //! The keys that a node accepts on its peer port, as its data directory stores them.
 //!
 //! The file `peer-keys` has one key per line in Base64, the current one first. A node that has run, but has no such file,
-//! had no password or ran release 0.2.6. The file is therefore written before a new node's manifest.
+//! had no password or ran release 0.2.6. The file is therefore written before a new node's manifest. A rollback leaves
+//! it behind, so the manifest shows whether that release has run since.
 
 use std::{io, path::Path};
 
@@ -11,13 +12,15 @@ use paxos_transports::tcp::{Key, Keyring};
 use crate::{
     config::Config,
     failure::{Failure, Result},
+    manifest::Manifest,
+    program::Program,
     state_file,
 };
 
 pub(super) const FILE: &str = "peer-keys";
 
 /// The keys of a node that starts with `config`. Changes no file.
-pub(crate) fn load(config: &Config, has_run: bool) -> Result<Keyring> {
+pub(crate) fn load(program: Program, config: &Config, has_run: bool) -> Result<Keyring> {
     let path = config.node.data_dir.join(FILE);
     let stored = read(&path).map_err(|error| {
         Failure::error(format!(
@@ -28,7 +31,8 @@ pub(crate) fn load(config: &Config, has_run: bool) -> Result<Keyring> {
     let stored = stored.unwrap_or_else(|| Vec::from_iter(has_run.then_some(Key::NONE)));
     let current = config.password.as_ref().map_or(Key::NONE, |password| Key::from_password(&password.0));
     let is_opened = config.allow_unauthenticated_peers;
-    let earlier = is_opened.then_some(Key::NONE).into_iter().chain(stored);
+    let was_open = Manifest::is_from_earlier_release(program, &config.node.data_dir);
+    let earlier = (is_opened || was_open).then_some(Key::NONE).into_iter().chain(stored);
     Ok(Keyring::new(current, earlier, is_opened || config.holds_rollback))
 }
 
@@ -56,6 +60,8 @@ mod tests {
     use super::*;
     use crate::net::Secret;
 
+    const PROGRAM: Program = Program::new("test");
+
     fn key(password: &str) -> Key {
         if password.is_empty() { Key::NONE } else { Key::from_password(password) }
     }
@@ -77,7 +83,7 @@ mod tests {
             let root = tempfile::tempdir().unwrap();
             let mut keyring = Keyring::default();
             for (index, password) in starts.iter().enumerate() {
-                keyring = load(&config(root.path(), password), ran_before || index > 0).unwrap();
+                keyring = load(PROGRAM, &config(root.path(), password), ran_before || index > 0).unwrap();
                 save(root.path(), &keyring).unwrap();
             }
             assert!(
@@ -90,9 +96,12 @@ mod tests {
     #[test]
     fn a_held_rollback_does_not_open_a_new_node_but_the_flag_does() {
         let new = config(Path::new("absent"), "a");
-        assert_eq!(load(&Config { holds_rollback: true, ..new.clone() }, false).unwrap().earlier(), []);
         assert_eq!(
-            load(&Config { allow_unauthenticated_peers: true, ..new }, false).unwrap().earlier(),
+            load(PROGRAM, &Config { holds_rollback: true, ..new.clone() }, false).unwrap().earlier(),
+            []
+        );
+        assert_eq!(
+            load(PROGRAM, &Config { allow_unauthenticated_peers: true, ..new }, false).unwrap().earlier(),
             [Key::NONE]
         );
     }
@@ -102,7 +111,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         for contents in ["", "AAAA\n", "\u{0}\u{0}"] {
             std::fs::write(root.path().join(FILE), contents).unwrap();
-            let error = load(&config(root.path(), "a"), true).unwrap_err().to_string();
+            let error = load(PROGRAM, &config(root.path(), "a"), true).unwrap_err().to_string();
             assert!(error.contains("peer-keys cannot be read"), "{error}");
         }
     }

@@ -67,6 +67,7 @@ impl Rendezvous<'_> {
                 }
                 Err(PeerError::Io(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
                     census.silent = Some(format!("{address}, which cannot be used ({error})"));
+                    problem = Some(format!(" ({address}: {error})"));
                 }
                 Err(error) => problem = problem.or(Some(format!(" ({address}: {error})"))),
             }

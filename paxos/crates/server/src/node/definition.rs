@@ -123,7 +123,7 @@ impl Definition<()> {
             let root = &config.node.data_dir;
             let has_run = Manifest::path(program, root).exists()
                 || platform.has_log(&log_path(layout, root, self.is_witness)) == Some(true);
-            security = security.with_keyring(keys::load(config, has_run)?);
+            security = security.with_keyring(keys::load(program, config, has_run)?);
         }
         Ok(Setup {
             program,

@@ -94,7 +94,7 @@ fn obstacle(key: Key, holds_open: bool, others: &Members) -> Option<String> {
 
 fn describe(key: Key, obstacle: &str) -> String {
     let what = if key == Key::NONE {
-        "admits anyone without a password"
+        "does not require the password yet"
     } else {
         "still accepts an earlier password"
     };

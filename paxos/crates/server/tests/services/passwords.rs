@@ -13,7 +13,7 @@ use crate::{
     watches::put,
 };
 
-const OPEN: &str = "the peer port admits anyone without a password";
+const OPEN: &str = "the peer port does not require the password yet";
 
 /// The flag for `password`, which is also the name of its file. Empty for no password.
 fn login(cluster: &Cluster, password: &str) -> String {
@@ -162,13 +162,14 @@ async fn the_last_release_is_admitted_until_the_upgrade_is_final() {
     // It speaks as a handle of the last release does.
     let old_handle = connect(&cluster, "").await;
     let new = steps[0].1.clone();
+    let old = cluster.program.clone();
     for (node, program) in steps {
         let flags = if program == new { "--allow-unauthenticated-peers" } else { "" };
         cluster.program = program;
         restart(&mut cluster, node, "secret", flags);
         put(&old_handle, "key", 0).await;
     }
-    cluster.program = new;
+    cluster.program.clone_from(&new);
     for node in 1..=3 {
         put(&old_handle, "key", 0).await;
         restart(&mut cluster, node, "secret", "");
@@ -179,4 +180,12 @@ async fn the_last_release_is_admitted_until_the_upgrade_is_final() {
     wait_until_closed(&cluster, "secret");
     assert!(is_refused(&cluster, "").await);
     put(&connect(&cluster, "secret").await, "key", 0).await;
+
+    // A rollback of all nodes at once needs no flag, and neither does the upgrade after it.
+    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.program = old;
+    bootstrap(&mut cluster, "secret");
+    cluster.program = new;
+    restart(&mut cluster, 1, "secret", "");
+    wait_for(&cluster, 1, "secret", OPEN);
 }
