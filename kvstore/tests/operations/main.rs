@@ -18,7 +18,6 @@ mod manual;
 mod monitoring;
 mod ports;
 #[rustfmt::skip]
-mod released_api;
 mod resources;
 mod scripting;
 mod startup;

@@ -56,7 +56,7 @@
 //! The manual describes the program in `paxos/book/library/server.md`, and its operation in
 //! `paxos/book/operations/`.
 
-// Items with `#[doc(hidden)]` exist for `kvstore`. They are released, and must keep working.
+// Items with `#[doc(hidden)]` exist for `kvstore`. They promise nothing to other programs.
 //
 // Each module of `paxos-server` imports only those listed before it.
 //
