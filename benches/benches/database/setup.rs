@@ -1,7 +1,5 @@
 //! One database, both unreplicated and as a cluster of three processes.
 
-#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
-
 use std::{
     env, fs,
     io::{BufRead, BufReader, Lines, Write},
@@ -11,10 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use paxos::{ClusterId, Read};
+use paxos::{
+    ClusterId, Read,
+    typed::{decode_reply, encode_command, encode_query},
+};
 use paxos_backends::sql::Outcome;
 use paxos_benches::Directories;
-use paxos_transports::client::{ClientConfig, TypedClient};
+use paxos_transports::client::{Client, ClientConfig};
 use rusqlite::Connection;
 use tokio::task::JoinSet;
 
@@ -54,9 +55,15 @@ impl Drop for Process {
     }
 }
 
+/// Reads the accounts from `first` to `last`.
+async fn read(client: &Client, first: i64, last: i64) {
+    let answer = client.query(Read::Linearizable, encode_query(&(first, last)).unwrap()).await.unwrap();
+    decode_reply::<i64>(&answer).unwrap();
+}
+
 pub(crate) struct Setup {
     megabytes: i64,
-    client: TypedClient<(Interface, i64), Outcome<Accounts>, (i64, i64), i64>,
+    client: Client,
     unreplicated: Connection,
     nodes: Vec<Process>,
     addresses: [String; 3],
@@ -95,7 +102,7 @@ impl Setup {
         }
         println!("{megabytes} MB: imported in {imported:.1?}, on three nodes after {:.1?}", began.elapsed());
         let config = ClientConfig::new(ClusterId::from_name(CLUSTER), GROUP, addresses.clone());
-        let client = TypedClient::connect(config).await.unwrap();
+        let client = Client::connect(config).await.unwrap();
         Self { megabytes, client, unreplicated: db, nodes, addresses, root, _directories: directories }
     }
 
@@ -109,7 +116,8 @@ impl Setup {
             let client = self.client.clone();
             clients.spawn(async move {
                 for account in (0..count).map(|_| fastrand::i64(1..=accounts)) {
-                    client.call(&(interface, account)).await.unwrap().unwrap();
+                    let reply = client.call(encode_command(&(interface, account)).unwrap()).await.unwrap();
+                    decode_reply::<Outcome<Accounts>>(&reply).unwrap().unwrap();
                 }
             });
         }
@@ -149,7 +157,7 @@ impl Setup {
             let client = self.client.clone();
             tokio::spawn(async move {
                 let began = Instant::now();
-                client.query(Read::Linearizable, &(1, last)).await.unwrap();
+                read(&client, 1, last).await;
                 began.elapsed()
             })
         };
@@ -160,7 +168,7 @@ impl Setup {
         while !scan.is_finished() {
             let account = fastrand::i64(1..=self.megabytes * ACCOUNTS_PER_MB);
             let began = Instant::now();
-            self.client.query(Read::Linearizable, &(account, account)).await.unwrap();
+            read(&self.client, account, account).await;
             latencies.push(began.elapsed());
         }
         latencies.sort();

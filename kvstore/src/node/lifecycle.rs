@@ -62,3 +62,53 @@ impl Node {
         self.0.shutdown().await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use kvstore_engine::codec::LAST_FORMAT;
+    use kvstore_testkit::{HOST, free_ports};
+    use paxos::sessions::Command;
+    use paxos_backends::Backend;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpStream,
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_halted_group_fails_both_probes() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = Config::new(1, directory.path());
+        config.storage = Backend::Memory;
+        config.cluster = Some([(1, format!("{HOST}:{}", free_ports(1)[0]))].into());
+        config.resp = Some("127.0.0.1:0".into());
+        config.http = Some("127.0.0.1:0".into());
+        let node = Node::start(config).await.unwrap();
+        node.0.ready().await.unwrap();
+        let address = &node.addresses().http;
+        assert!(fetch(address, "/livez").await.starts_with("HTTP/1.1 200"));
+
+        let group = node.0.replica().server.cluster.replicas.first().unwrap().group();
+        let of_later_release = Command::Bare(Bytes::from_static(&[LAST_FORMAT]));
+        assert!(group.propose(of_later_release.encode()).await.is_err());
+        let cause = "a log entry has format";
+        assert!(group.wait_halted().await.contains(cause));
+        for (path, problem) in [("/livez", "group 0 has halted: "), ("/readyz?verbose", "it has halted: ")] {
+            let response = fetch(address, path).await;
+            let is_explained = response.contains(problem) && !response.contains(cause);
+            assert!(response.starts_with("HTTP/1.1 503") && is_explained, "{response}");
+        }
+        assert!(node.0.status().await.groups[0].halted);
+    }
+
+    async fn fetch(address: &str, path: &str) -> String {
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        let mut response = String::new();
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+        socket.write_all(request.as_bytes()).await.unwrap();
+        socket.read_to_string(&mut response).await.unwrap();
+        response
+    }
+}

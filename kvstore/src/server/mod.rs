@@ -6,6 +6,8 @@ mod checks;
 mod connection;
 mod context;
 mod handlers;
+#[cfg(test)]
+mod hot_path;
 pub(crate) mod http;
 mod instance;
 mod listener;

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use kvstore_engine::NodeAddresses;
 use paxos::{ClusterId, NodeId, node::Read};
+use paxos_server::net::Listeners;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -15,7 +16,7 @@ use super::{
     listener::{Ports, serve},
 };
 use crate::{
-    net::{ListenerSet, Listeners},
+    net::ListenerSet,
     resp::Limits,
     settings::{BufferLimits, Options, Route, Settings, Shutdown},
 };
@@ -94,7 +95,7 @@ async fn a_server_that_stops_answers_what_was_sent_and_closes_its_connections() 
     assert_eq!(last, "+PONG\r\n+PONG\r\n");
     drop(stays);
     task.await.unwrap();
-    assert!(server.services.clients.is_empty());
+    assert_eq!(server.services.clients.len(), 0);
 }
 
 #[tokio::test]

@@ -1,5 +1,4 @@
 //! Allocation and system call budgets. This is a separate binary because it replaces the global allocator.
 
 mod decoding;
-mod hot_path;
 mod system_calls;

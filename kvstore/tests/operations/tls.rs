@@ -641,7 +641,7 @@ fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_passwor
     };
     let imported = with_password(&["import", &from]);
     let got = with_password(&["get", "moved"]);
-    let comparison = with_password(&["bench", "--beside", &from, "--clients", "2", "--duration", "4s"]);
+    let comparison = with_password(&["bench", "--against", &from, "--clients", "2", "--duration", "4s"]);
     redis.kill().and_then(|()| redis.wait()).expect("Redis exits");
     assert!(imported.status.success(), "{}", output_text(&imported));
     assert_eq!(output_text(&got).trim(), "here");

@@ -1,15 +1,13 @@
 //! Runs both on-disk state machines (SQLite and LevelDB) in a single-process cluster, through the same API.
 
-#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
-
 use std::{collections::BTreeMap, fs, marker::PhantomData, path::Path, time::Duration};
 
 use paxos::{
     Change, ClusterId, FileSnapshots, Group, GroupId, Member, Membership, Node, NodeError, NodeId, Read,
     StateMachine,
-    sessions::{ClientOptions, Sessions, TypedSessionClient},
+    sessions::{ClientOptions, SessionClient, Sessions},
     storage::Owner,
-    typed::{Service, TypedGroup},
+    typed::{Service, TypedGroup, decode_reply, encode_command},
 };
 use paxos_backends::{
     Wal,
@@ -135,10 +133,10 @@ impl<M: Counter> Cluster<M> {
 
     async fn increment(&self, times: u64) {
         let options = ClientOptions { deadline: TIMEOUT, ..ClientOptions::default() };
-        let client =
-            TypedSessionClient::<M, _>::new(self.nodes.values().map(|(_, group)| group.clone()), options);
+        let client = SessionClient::new(self.nodes.values().map(|(_, group)| group.clone()), options);
         for _ in 0..times {
-            client.call(&M::increment()).await.unwrap();
+            let reply = client.call(encode_command(&M::increment()).unwrap()).await.unwrap();
+            decode_reply::<M::Reply>(&reply).unwrap();
         }
     }
 

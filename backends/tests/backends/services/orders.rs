@@ -3,8 +3,6 @@
 //! `PAXOS_SEARCH` sets how many times each fault is injected (default 1). `PAXOS_SEED` determines
 //! the order of the faults and the nodes that they hit.
 
-#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
-
 use std::{
     fs,
     path::PathBuf,
@@ -24,6 +22,7 @@ use paxos::{
     sessions::SessionError,
     storage::Owner,
     testing::linearizability::{Model, Operation, check},
+    typed::{decode_reply, encode_command, encode_query},
 };
 use paxos_backends::{
     Wal,
@@ -32,7 +31,7 @@ use paxos_backends::{
 use paxos_testkit::{search, signal};
 use paxos_transports::{
     Network,
-    client::{Client, ClientConfig, TypedClient},
+    client::{Client, ClientConfig},
 };
 
 use super::{
@@ -317,18 +316,20 @@ struct Load {
 
 async fn client(nodes: String, item: &str, load: Arc<Load>) -> Vec<Operation<i64, Option<i64>>> {
     let config = ClientConfig::new(ClusterId::from_name("orders"), GroupId(1), nodes.split(','));
-    let client =
-        TypedClient::<Request, Result<i64, Error<String>>, String, i64>::connect(config).await.unwrap();
+    let client = Client::connect(config).await.unwrap();
     let now = || load.began.elapsed().as_nanos() as u64;
     let mut history = Vec::new();
     while !load.stop.load(Ordering::Relaxed) {
         let change = [-3, 0, 0, 2_i64][fastrand::usize(..4)];
         let invoked = now();
         let output = if change == 0 {
-            client.query(Read::Linearizable, &item.into()).await.map(Some).map_err(|_| true)
+            let answer = client.query(Read::Linearizable, encode_query(&item).unwrap()).await;
+            answer.map(|answer| Some(decode_reply::<i64>(&answer).unwrap())).map_err(|_| true)
         } else {
             let request = if change < 0 { Request::Order } else { Request::Restock };
-            match client.call(&request(item.into(), change.unsigned_abs() as u32)).await {
+            let command = encode_command(&request(item.into(), change.unsigned_abs() as u32)).unwrap();
+            let reply = client.call(command).await;
+            match reply.map(|reply| decode_reply::<Result<i64, Error<String>>>(&reply).unwrap()) {
                 Ok(Err(Error::Sql { message, .. })) => panic!("{message}"),
                 result => result.map(Result::ok).map_err(|error| error.is_definite()),
             }

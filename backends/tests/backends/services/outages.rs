@@ -1,7 +1,5 @@
 //! Commands that fail on every replica at once, in a cluster of three processes that run [`Shell`].
 
-#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
-
 use std::{
     io::{self, BufRead},
     path::Path,
@@ -9,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use paxos::{Change, ClusterId, FileSnapshots, Group, GroupId, Node, NodeId, storage::Owner};
+use paxos::{
+    Change, ClusterId, FileSnapshots, Group, GroupId, Node, NodeId,
+    storage::Owner,
+    typed::{decode_reply, encode_command},
+};
 use paxos_backends::{
     Wal,
     sql::{self, Options, Outcome},
@@ -17,7 +19,7 @@ use paxos_backends::{
 use paxos_testkit::TIMEOUT;
 use paxos_transports::{
     Tcp, TcpConfig,
-    client::{ClientConfig, ServerConfig, TypedClient},
+    client::{Client, ClientConfig, ServerConfig},
 };
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -113,8 +115,10 @@ fn start(program: fn(&[&str]) -> Command, sql: &str) -> Cluster {
 async fn send(nodes: String, steps: Vec<Step>) -> Result<String, String> {
     let mut config = ClientConfig::new(ClusterId::from_name(CLUSTER), GROUP, nodes.split(','));
     config.options.deadline = TIMEOUT;
-    let client = TypedClient::<Vec<Step>, Outcome<Shell>, String, String>::connect(config).await.unwrap();
-    client.call(&steps).await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    let client = Client::connect(config).await.unwrap();
+    let reply = client.call(encode_command(&steps).unwrap()).await.map_err(|error| error.to_string())?;
+    let outcome: Outcome<Shell> = decode_reply(&reply).map_err(|error| error.to_string())?;
+    outcome.map_err(|error| error.to_string())
 }
 
 fn call(cluster: &Cluster, sql: &str) -> Result<String, String> {

@@ -407,7 +407,7 @@ mod tests {
             ("--faults Rain", "unknown fault \"Rain\""),
             ("--shrink", "need one --seed"),
             ("--sweep rain", "unknown operation \"rain\""),
-            ("--schedule write,3:restart9", "invalid step \"3:restart9\""),
+            ("--schedule write-2of3,3:restart9", "invalid step \"3:restart9\""),
         ] {
             let problem = parse_line(words).err().unwrap();
             assert!(problem.contains(expected), "{problem}");

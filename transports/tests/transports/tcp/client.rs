@@ -1,18 +1,16 @@
 //! The remote client against real nodes on real sockets.
 
-#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
-
 use std::{collections::BTreeMap, time::Duration};
 
 use paxos::{
     Change, ClusterId, Group, GroupId, Member, Membership, Node, NodeId, ProposeError, Read, ReadError,
     sessions::{SessionError, Sessions},
     storage::Owner,
-    typed::{Typed, TypedError, TypedStateMachine},
+    typed::{Typed, TypedStateMachine, decode_reply, encode_command, encode_query},
 };
 use paxos_backends::Memory;
 use paxos_transports::{
-    client::{Client, ClientConfig, Server, ServerConfig, TypedClient},
+    client::{Client, ClientConfig, Server, ServerConfig},
     tcp::{Security, Tcp, TcpConfig},
 };
 use serde::{Deserialize, Serialize};
@@ -32,7 +30,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 struct Counter(u64);
 
 type Padded = (u64, String);
-type CounterClient = TypedClient<usize, Padded, usize, Padded>;
 
 impl TypedStateMachine for Counter {
     type Command = usize;
@@ -117,12 +114,22 @@ fn seeded(address: &str) -> ClientConfig {
     config
 }
 
-async fn connect(address: &str) -> CounterClient {
-    CounterClient::connect(seeded(address)).await.unwrap()
+async fn connect(address: &str) -> Client {
+    Client::connect(seeded(address)).await.unwrap()
 }
 
-async fn count(client: &CounterClient) -> u64 {
-    client.query(Read::Linearizable, &0).await.unwrap().0
+async fn call(client: &Client, padding: usize) -> Result<Padded, SessionError> {
+    let reply = client.call(encode_command(&padding).unwrap()).await?;
+    Ok(decode_reply(&reply).unwrap())
+}
+
+async fn query(client: &Client, padding: usize) -> Result<Padded, ReadError> {
+    let answer = client.query(Read::Linearizable, encode_query(&padding).unwrap()).await?;
+    Ok(decode_reply(&answer).unwrap())
+}
+
+async fn count(client: &Client) -> u64 {
+    query(client, 0).await.unwrap().0
 }
 
 async fn until(condition: impl Fn() -> bool) {
@@ -149,17 +156,17 @@ async fn assert_refused(mut config: ClientConfig, expected: &str) {
 }
 
 async fn assert_exactly_once_across_failover(mut replicas: BTreeMap<NodeId, Replica>, config: ClientConfig) {
-    let client = CounterClient::connect(config).await.unwrap();
-    let leader = || client.client().connected_to().filter(|node| replicas[node].group.is_leader());
+    let client = Client::connect(config).await.unwrap();
+    let leader = || client.connected_to().filter(|node| replicas[node].group.is_leader());
     until(|| leader().is_some()).await;
-    let leader = client.client().connected_to().unwrap_or(NodeId(1));
+    let leader = client.connected_to().unwrap_or(NodeId(1));
     let mut writers = JoinSet::new();
     for _ in 0..16 {
         let client = client.clone();
         writers.spawn(async move {
             let mut counts = Vec::new();
             for _ in 0..50 {
-                counts.push(client.call(&0).await.unwrap().0);
+                counts.push(call(&client, 0).await.unwrap().0);
                 assert!(count(&client).await >= counts[counts.len() - 1]);
             }
             counts
@@ -172,7 +179,7 @@ async fn assert_exactly_once_across_failover(mut replicas: BTreeMap<NodeId, Repl
     counts.sort_unstable();
     assert_eq!(counts, (1..=800).collect::<Vec<_>>());
     assert_eq!(count(&client).await, 800);
-    until(|| client.client().connected_to().is_some_and(|node| node != leader)).await;
+    until(|| client.connected_to().is_some_and(|node| node != leader)).await;
 }
 
 #[tokio::test]
@@ -186,7 +193,7 @@ async fn commands_take_effect_exactly_once_when_the_leader_crashes() {
 async fn an_idle_client_follows_the_replacement_of_every_member() {
     let mut replicas = three_replicas(Security::default(), ServerConfig::default()).await;
     let client = connect(&replicas[&NodeId(1)].address).await;
-    assert_eq!(client.call(&0).await.unwrap().0, 1);
+    assert_eq!(call(&client, 0).await.unwrap().0, 1);
     for (old, new) in [(1, 4), (2, 5), (3, 6)].map(|(old, new)| (NodeId(old), NodeId(new))) {
         let joiner = Replica::start(new, bind(Security::default()), ServerConfig::default(), None).await;
         let add = Change::AddLearner { node: new, address: joiner.address.clone() };
@@ -196,8 +203,8 @@ async fn an_idle_client_follows_the_replacement_of_every_member() {
         replicas.insert(new, joiner);
         replicas.remove(&old);
     }
-    assert_eq!(client.call(&0).await.unwrap().0, 2);
-    until(|| client.client().members().iter().map(|peer| peer.node.0).eq([4, 5, 6])).await;
+    assert_eq!(call(&client, 0).await.unwrap().0, 2);
+    until(|| client.members().iter().map(|peer| peer.node.0).eq([4, 5, 6])).await;
 }
 
 #[tokio::test]
@@ -205,8 +212,8 @@ async fn a_seed_that_never_responds_is_skipped() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let replica = Replica::alone(Security::default(), ServerConfig::default()).await;
     let seeds = [silent.local_addr().unwrap().to_string(), replica.address.clone()];
-    let client = CounterClient::connect(ClientConfig::new(CLUSTER, GROUP, seeds)).await.unwrap();
-    assert_eq!(client.call(&0).await.unwrap().0, 1);
+    let client = Client::connect(ClientConfig::new(CLUSTER, GROUP, seeds)).await.unwrap();
+    assert_eq!(call(&client, 0).await.unwrap().0, 1);
 }
 
 #[tokio::test]
@@ -234,11 +241,11 @@ async fn a_refused_client_gets_the_reason() {
 async fn a_command_of_the_wrong_type_is_rejected_and_does_not_halt_the_group() {
     let replica = Replica::alone(Security::default(), ServerConfig::default()).await;
     let client = connect(&replica.address).await;
-    let mistyped = TypedClient::<String, Padded, String, Padded>::new(client.client().clone());
-    let error = mistyped.call(&"text".into()).await.unwrap_err();
+    let error = client.call(encode_command(&String::from("text")).unwrap()).await.unwrap_err();
     assert!(matches!(error, SessionError::NotExecuted(ProposeError::Invalid(_))), "{error}");
-    assert!(mistyped.query(Read::Linearizable, &"text".into()).await.is_err());
-    assert_eq!(client.call(&0).await.unwrap().0, 1);
+    let answer = client.query(Read::Linearizable, encode_query(&"text").unwrap()).await;
+    assert!(!answer.is_ok_and(|answer| decode_reply::<Padded>(&answer).is_ok()));
+    assert_eq!(call(&client, 0).await.unwrap().0, 1);
 }
 
 #[tokio::test]
@@ -248,19 +255,19 @@ async fn oversized_requests_and_responses_fail_alone_and_excess_requests_wait() 
     let replica = Replica::alone(Security::default(), config).await;
     let client = connect(&replica.address).await;
 
-    let error = client.client().call(vec![0; 101]).await.unwrap_err();
+    let error = client.call(vec![0; 101]).await.unwrap_err();
     assert!(matches!(error, SessionError::NotExecuted(ProposeError::TooLarge { max: 100, .. })), "{error}");
-    let error = client.client().query(Read::Linearizable, vec![0; 101]).await.unwrap_err();
+    let error = client.query(Read::Linearizable, vec![0; 101]).await.unwrap_err();
     assert_eq!(error, ReadError::TooLarge { bytes: 101, max: 100 });
-    let error = client.query(Read::Linearizable, &500_001).await.unwrap_err();
-    assert!(matches!(error, TypedError::Read(ReadError::TooLarge { max: 500_000, .. })), "{error}");
-    assert_eq!(client.call(&500_001).await, Err(SessionError::ReplyDropped));
-    assert_eq!(client.call(&400_000).await, Ok((2, "x".repeat(400_000))));
+    let error = query(&client, 500_001).await.unwrap_err();
+    assert!(matches!(error, ReadError::TooLarge { max: 500_000, .. }), "{error}");
+    assert_eq!(call(&client, 500_001).await, Err(SessionError::ReplyDropped));
+    assert_eq!(call(&client, 400_000).await, Ok((2, "x".repeat(400_000))));
 
     let mut calls = JoinSet::new();
     for _ in 0..100 {
         let client = client.clone();
-        calls.spawn(async move { client.call(&0).await.unwrap() });
+        calls.spawn(async move { call(&client, 0).await.unwrap() });
     }
     calls.join_all().await;
     assert_eq!(count(&client).await, 102);
@@ -350,7 +357,7 @@ mod tls {
             let replica = Replica::alone(security.clone(), config).await;
             let client = credentials("client", issuer, &[&nodes]);
             let config = seeded(&replica.address).with_tls(client.clone(), name.clone()).unwrap();
-            assert_eq!(count(&CounterClient::connect(config).await.unwrap()).await, 0);
+            assert_eq!(count(&Client::connect(config).await.unwrap()).await, 0);
 
             let as_peer = Security::tls(client, name, true).unwrap();
             let error = as_peer.introduction(&replica.address, TIMEOUT).await.unwrap_err();
@@ -405,7 +412,7 @@ async fn a_client_and_a_node_talk_only_if_they_have_the_same_password() {
         let node = Replica::alone(security, ServerConfig::default()).await;
         let mut config = of_client.into_iter().fold(seeded(&node.address), ClientConfig::with_password);
         let Some(refusal) = refusal else {
-            assert_eq!(count(&CounterClient::connect(config).await.unwrap()).await, 0);
+            assert_eq!(count(&Client::connect(config).await.unwrap()).await, 0);
             continue;
         };
         // A slow machine may not get the refusal within the first deadlines.

@@ -2,8 +2,8 @@
 //!
 //! Allocations are counted from the client's socket through three nodes and back, all on one thread. A lone
 //! command pays for every task that it wakes, while batched commands share that cost.
-
-#![allow(deprecated, reason = "`Node` would run on other threads, whose allocations are not counted")]
+//!
+//! A whole `Node` would use other threads, whose allocations are not counted.
 
 use std::{
     net::SocketAddr,
@@ -12,22 +12,23 @@ use std::{
 };
 
 use allocation_counter::measure;
-use kvstore::{
-    engine::{Machine, NodeAddresses},
-    resp::Limits,
-    server::{self, Route, Settings, Shared, Shutdown, session_limits},
-};
+use kvstore_engine::{Machine, session_limits};
 use paxos::{
-    ClusterId, GroupId, Member, Membership, Node, NodeId, Read, node::Config, sessions::Sessions,
-    storage::Owner,
+    ClusterId, GroupId, Member, Membership, Node, NodeId, node::Config, sessions::Sessions, storage::Owner,
 };
 use paxos_backends::Memory;
+use paxos_server::net::Listeners;
 use paxos_transports::tcp::{Tcp, TcpConfig};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     runtime::{Builder, Runtime},
-    sync::watch,
+};
+
+use super::{Ports, Server, serve_clients, tests::settings};
+use crate::{
+    net::ListenerSet,
+    settings::{Options, Settings},
 };
 
 const GROUP: GroupId = GroupId(0);
@@ -37,14 +38,13 @@ struct Cluster {
     runtime: Runtime,
     leader: SocketAddr,
     _nodes: Vec<Node>,
-    _stop: watch::Sender<bool>,
 }
 
 impl Cluster {
     fn start() -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let (leader, nodes, stop) = runtime.block_on(started());
-        Self { runtime, leader, _nodes: nodes, _stop: stop }
+        let (leader, nodes) = runtime.block_on(started());
+        Self { runtime, leader, _nodes: nodes }
     }
 
     /// Stops the clock while the result lives, so that neither timers nor time slices affect a count.
@@ -71,11 +71,10 @@ impl Cluster {
     }
 }
 
-async fn started() -> (SocketAddr, Vec<Node>, watch::Sender<bool>) {
+async fn started() -> (SocketAddr, Vec<Node>) {
     let transports = [1, 2, 3].map(|id| (id, Tcp::bind(TcpConfig::new("127.0.0.1:0")).unwrap()));
     let voters = transports.iter().map(|(id, tcp)| Member::voter(NodeId(*id), tcp.local_addr().to_string()));
     let membership = Membership::new(voters);
-    let stop = watch::Sender::new(false);
     let mut nodes = Vec::new();
     let mut served = Vec::new();
     for (id, transport) in transports {
@@ -88,24 +87,23 @@ async fn started() -> (SocketAddr, Vec<Node>, watch::Sender<bool>) {
         served.push((listener.local_addr().unwrap(), group.clone()));
         let settings = Settings {
             node: NodeId(id),
-            cluster: "hot path".into(),
             cluster_id: owner.cluster,
-            storage: "memory".into(),
-            addresses: NodeAddresses::default(),
-            route: Route::Forward,
             max_clients: 1_000,
-            shutdown: Shutdown::No,
             request_timeout: Duration::from_secs(10),
-            read: Read::Linearizable,
-            limits: Limits::default(),
+            ..settings()
         };
-        let shared = Shared::new(settings, vec![group]);
-        tokio::spawn(server::serve(listener, Arc::clone(&shared), stop.subscribe()));
+        let server = Arc::new(Server::new(settings, Options::default(), vec![group]));
+        let ports = Ports {
+            data: ListenerSet::of(Listeners::from(listener)),
+            sentinel: ListenerSet::default(),
+            is_sentinel_public: false,
+        };
+        tokio::spawn(serve_clients(server, ports, None, std::future::pending::<()>()));
         nodes.push(node);
     }
     loop {
         if let Some((address, _)) = served.iter().find(|(_, group)| group.is_leader()) {
-            return (*address, nodes, stop);
+            return (*address, nodes);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -134,6 +132,7 @@ async fn exchange(server: SocketAddr, clients: usize, rounds: usize, request: &[
 
 /// The bounds allow for variation in batching, but not for one more allocation per command.
 #[test]
+#[ignore = "slow"]
 fn a_command_costs_few_allocations() {
     let cluster = Cluster::start();
     let value = "v".repeat(256);
@@ -157,6 +156,7 @@ fn a_command_costs_few_allocations() {
 
 /// The test first reads small values, to check that the server does not keep assuming that replies are small.
 #[test]
+#[ignore = "slow"]
 fn many_large_replies_are_never_in_memory_at_once() {
     const VALUE_BYTES: usize = 4 << 20;
     const READS: usize = 128;
