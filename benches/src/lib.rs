@@ -59,7 +59,6 @@ use std::{
 pub mod blobs;
 pub mod cluster;
 pub mod costs;
-mod deprecated;
 #[cfg(feature = "engines")]
 pub mod engines;
 mod harness;

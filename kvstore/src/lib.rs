@@ -41,27 +41,19 @@ pub mod admin;
 pub mod backup;
 pub mod cli;
 mod cluster;
-mod compat;
 mod coordinator;
-pub mod docs;
 pub mod net;
 pub mod node;
 pub mod output;
 mod planted;
 mod platform;
 mod program;
-#[doc(hidden)]
-pub mod server;
+mod server;
 mod services;
 pub mod settings;
 #[cfg(all(test, feature = "wal", feature = "fjall"))]
 mod simulation;
 mod values;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "these are the paths of earlier releases")]
-pub use compat::{bench, client, command, commands, http, machine, shards, tls};
-#[deprecated = "the page is `paxos/book/performance.md`"]
-pub use docs::performance;
 #[doc(inline)]
 pub use {kvstore_engine as engine, kvstore_lua as lua, kvstore_rdb as rdb, kvstore_resp as resp};

@@ -217,10 +217,6 @@ pub struct DiskSpace {
     pub total: u64,
 }
 
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "renamed to `DiskSpace`")]
-pub type Room = DiskSpace;
-
 /// The capacity and free space of the file system that holds `path`, or `None` if they are unavailable.
 pub fn disk_space(path: &Path) -> Option<DiskSpace> {
     #[cfg(unix)]
@@ -235,12 +231,6 @@ pub fn disk_space(path: &Path) -> Option<DiskSpace> {
         let _ = path;
         None
     }
-}
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "renamed to `disk_space`")]
-pub fn room(path: &Path) -> Option<DiskSpace> {
-    disk_space(path)
 }
 
 /// How many more files the file system of `path` can hold. `None` if that is unlimited or unknown.

@@ -55,10 +55,6 @@ pub struct Announcement {
 impl Announcement {
     /// The size limit of the application-defined metadata.
     pub const MAX_METADATA_BYTES: usize = 1024;
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `MAX_METADATA_BYTES`")]
-    pub const MAX_FACTS_BYTES: usize = Self::MAX_METADATA_BYTES;
 }
 
 /// A change in a peer's liveness.

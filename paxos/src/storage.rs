@@ -168,13 +168,6 @@ impl StorageError {
         }
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `with_batch`")]
-    #[must_use]
-    pub fn giving_back(self, batch: WriteBatch) -> Self {
-        self.with_batch(batch)
-    }
-
     /// The `Poisoned` error that later calls return after this error.
     #[must_use]
     pub fn poisoned(&self) -> Self {

@@ -33,10 +33,6 @@ pub struct Duplicate {
     pub is_here: bool,
 }
 
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "renamed to `Duplicate`")]
-pub type Double = Duplicate;
-
 impl Duplicate {
     /// A duplicate of the node at `original`.
     pub fn new(node: NodeId, original: impl Into<String>, copy: impl Into<String>) -> Self {

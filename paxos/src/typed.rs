@@ -258,13 +258,6 @@ impl<M: TypedStateMachine> Typed<M> {
         self
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `skip_slots`")]
-    #[must_use]
-    pub fn pass_over(self, slots: impl IntoIterator<Item = Slot>) -> Self {
-        self.skip_slots(slots)
-    }
-
     /// The current state.
     pub const fn state(&self) -> &M {
         &self.state

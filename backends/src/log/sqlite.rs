@@ -33,9 +33,6 @@ use crate::log::durable::{
     Changes, Engine, Extent, Key, Ledger, Opening, Store, Visit, check_file, require, storage_by_store,
 };
 
-/// Users filter logs by this name, so it does not follow the module's path.
-const LOG_TARGET: &str = "paxos_backends::sqlite";
-
 const FILE: &str = "sqlite.db";
 const WAL: &str = "sqlite.db-wal";
 /// The `grp` value of the store record.
@@ -241,7 +238,7 @@ impl SqliteEngine {
             return Ok(());
         }
         if let Err(error) = require(&self.path, 3 * size(&self.path) + Self::OPENING_BYTES) {
-            tracing::warn!(target: LOG_TARGET, %error, "the SQLite log keeps its slower table until a start with more free space");
+            tracing::warn!(%error, "the SQLite log keeps its slower table until a start with more free space");
             return Ok(());
         }
         self.execute(AssertSqlSafe(format!(

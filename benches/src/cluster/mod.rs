@@ -41,8 +41,6 @@ pub use self::{
     nodes::{COMMAND_BYTES, Cluster},
     wire::Wire,
 };
-#[allow(deprecated, reason = "the released paths")]
-pub use crate::deprecated::{GROUPS, answered_writes, writes_over_groups};
 
 /// Numbers of concurrent clients for [`Cluster::write`]. Each client waits for a reply before sending its
 /// next command.

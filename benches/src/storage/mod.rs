@@ -29,7 +29,3 @@ pub use self::{
     comparison::Comparison,
     writer::{GROUPS, PAYLOAD_BYTES, Writer},
 };
-#[allow(deprecated, reason = "the released paths")]
-pub use crate::deprecated::{
-    BATCHES, RECOVERED_BYTES, RECOVERED_SLOTS, TRIMMED_SLOTS, durable_commits, recovery, trimming,
-};

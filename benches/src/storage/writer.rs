@@ -73,11 +73,6 @@ impl Writer {
         self.write((0..GROUPS).map(trim).collect())
     }
 
-    /// Drops the store without closing it, as a crash would.
-    pub(crate) fn into_runtime(self) -> Runtime {
-        self.runtime
-    }
-
     fn write(&mut self, ops: Vec<WriteOp>) -> Duration {
         let start = Instant::now();
         let written = self.storage.write(WriteBatch { sync: true, ops });

@@ -1,7 +1,6 @@
 //! What operators see and do: status reports, health, metrics, and changes of leaders and members.
 
 pub(crate) mod backup;
-mod health;
 pub(crate) mod poison;
 mod prometheus;
 pub(crate) mod protocol;
@@ -13,5 +12,4 @@ pub use paxos_server::admin::{
     Report, Second,
 };
 
-pub use self::health::Verdict;
 pub(crate) use self::{prometheus::expose, view::ClientView};

@@ -89,7 +89,7 @@ pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Expo
         ("kvstore_tracking_clients", "Clients with CLIENT TRACKING on", tracking.counts().clients as u64),
         ("kvstore_max_clients", "The maxclients setting", services.tuning.client_limit()),
         ("kvstore_http_connections", "Open HTTP connections", metrics.http_connections.get()),
-        ("kvstore_stopping", "1 while this node shuts down", is_stopping(cluster, services).into()),
+        ("kvstore_stopping", "1 while this node shuts down", is_stopping(cluster).into()),
         ("kvstore_level", "The active cluster version", cluster.version.active().0.into()),
         ("kvstore_parked_requests", "Commands that are waiting for a leader", parked),
         ("kvstore_expires", "Keys with a TTL on this node", expiring),
@@ -97,12 +97,6 @@ pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Expo
         to.family(name, Kind::Gauge, help);
         to.value(&[], value);
     }
-    to.family(
-        "kvstore_clock_offset_seconds",
-        Kind::Gauge,
-        "How far this machine's clock is ahead of the majority",
-    );
-    to.value(&[], cluster.clock_skew() as f64 / 1000.0);
 
     let per_group = || totals.iter().copied();
     to.family("kvstore_keys", Kind::Gauge, "Keys in this node's replica of the group");
@@ -148,14 +142,8 @@ async fn consumer_groups(to: &mut Exposition, cluster: &Cluster) {
 
 fn placement(to: &mut Exposition, cluster: &Cluster) {
     let map = cluster.sharding.map();
-    let groups = || map.iter().flat_map(|map| map.groups.values());
     for (name, help, value) in [
-        ("kvstore_sharded", "1 if each group is on only its voters", map.is_some().into()),
-        (
-            "kvstore_placement_moves",
-            "Unfinished moves in the cluster",
-            groups().filter(|it| it.moving.is_some()).count(),
-        ),
+        ("kvstore_sharded", "1 if each group is on only its voters", u64::from(map.is_some())),
         (
             "kvstore_placement_waiting",
             "1 while placement is paused, or cannot do what its policy requires",

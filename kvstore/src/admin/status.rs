@@ -28,8 +28,8 @@ pub(crate) async fn data_bytes(cluster: &Cluster) -> u64 {
     cluster.recent_totals().await.iter().map(|(_, totals)| totals.bytes).sum()
 }
 
-pub(crate) fn is_stopping(cluster: &Cluster, services: &Services) -> bool {
-    cluster.node.get().map_or(services.metrics.stopping.get() > 0, LocalNode::is_stopping)
+pub(crate) fn is_stopping(cluster: &Cluster) -> bool {
+    cluster.node.get().is_some_and(LocalNode::is_stopping)
 }
 
 /// Adds what only `kvstore` knows.
@@ -37,14 +37,6 @@ pub(crate) fn amend(cluster: &Cluster, services: &Services, listener: ListenerKi
     let report = &mut status.report;
     let settings = &cluster.settings;
     let usage = &services.quota.usage;
-    if cluster.node.get().is_none() {
-        report.cluster_id.clone_from(&settings.cluster);
-        report.storage.clone_from(&settings.storage);
-        report.uptime_seconds = services.started.elapsed().as_secs();
-        report.alarms.extend(cluster.directory.tls().alarms());
-        report.stopping = is_stopping(cluster, services);
-        report.ready &= !report.stopping;
-    }
     report.level = cluster.version.active().0;
     report.level_obstacle = cluster.version.blocker();
     report.resp = cluster.directory.own_addresses(listener).resp;

@@ -15,14 +15,14 @@ use crate::resp::{Limits, Parser, write::command};
 
 /// Writes records as RESP commands, for `redis-cli --pipe`.
 #[derive(Debug, Default)]
-pub struct RespWriter {
+pub(crate) struct RespWriter {
     selected: u8,
     bytes: BytesMut,
 }
 
 impl RespWriter {
     /// Writes the commands that store `record`.
-    pub fn write(&mut self, to: &mut impl Write, record: &Record<'_>) -> io::Result<()> {
+    pub(crate) fn write(&mut self, to: &mut impl Write, record: &Record<'_>) -> io::Result<()> {
         if record.database != self.selected {
             self.selected = record.database;
             command(&mut self.bytes, &[b"SELECT", self.selected.to_string().as_bytes()]);
@@ -46,7 +46,7 @@ pub(crate) fn load_library(source: &[u8]) -> BytesMut {
 }
 
 /// Appends the `SET` command for a string with an optional expiry time.
-pub fn write_string(out: &mut BytesMut, key: &[u8], value: &[u8], deadline: Option<u64>) {
+pub(crate) fn write_string(out: &mut BytesMut, key: &[u8], value: &[u8], deadline: Option<u64>) {
     match deadline {
         None => command(out, &[b"SET", key, value]),
         Some(deadline) => command(out, &[b"SET", key, value, b"PXAT", deadline.to_string().as_bytes()]),
@@ -96,7 +96,7 @@ pub(super) fn string_parts<'a>(
 
 /// Appends `commands`, preceded by `DEL` unless they continue a value, and followed by `PEXPIREAT` if
 /// there is an expiry time. Returns the number of `DEL` and `PEXPIREAT` commands added.
-pub fn write_collection(
+pub(crate) fn write_collection(
     out: &mut BytesMut,
     key: &[u8],
     commands: &[u8],
@@ -142,7 +142,7 @@ impl Text {
 /// One record as a line of JSON. A key or value that is not UTF-8 goes into the `_base64` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct JsonLine {
+pub(crate) struct JsonLine {
     #[serde(default)]
     database: u8,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -185,7 +185,7 @@ impl LibraryLine {
 
 /// A key to import.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The database number.
     pub database: u64,
     /// The key.
@@ -198,7 +198,7 @@ pub struct Entry {
 
 /// The value of a key to import.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Contents {
+pub(crate) enum Contents {
     /// A string.
     String(Vec<u8>),
     /// A collection, or a part of a long string.
@@ -225,7 +225,7 @@ pub(crate) enum LineError {
 
 impl JsonLine {
     /// Writes `record` as one line.
-    pub fn write(mut to: impl Write, record: &Record<'_>) -> io::Result<()> {
+    pub(crate) fn write(mut to: impl Write, record: &Record<'_>) -> io::Result<()> {
         let encode = |bytes: &[u8]| match str::from_utf8(bytes) {
             Ok(text) => (Some(text.to_owned()), None),
             Err(_) => (None, Some(BASE64.encode(bytes))),

@@ -6,7 +6,7 @@
 use std::{
     io::{self, Read, Write},
     thread,
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use bytes::BytesMut;
@@ -53,12 +53,8 @@ pub(crate) struct Selection {
     pub(crate) max_clock: Option<u64>,
 }
 
-/// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.
-pub fn read_states(backup: Reader<impl Read>, shards: Shards) -> Result<Vec<Store>, FileError> {
-    read_states_through(None, backup, shards, Selection::default())?
-}
-
-/// Like [`read_states`], but values that do not fit `cache` go to its store. The outer error is that store's.
+/// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`. Values that do not
+/// fit `cache` go to its store. The outer error is that store's.
 pub(crate) fn read_states_through(
     cache: Option<&ValueCache>,
     backup: Reader<impl Read>,
@@ -175,17 +171,8 @@ fn add_functions(backup: &Reader<impl Read>, mut states: Vec<Store>) -> Result<V
     Ok(states)
 }
 
-/// Replaces the snapshots in `store` with one per state, in which `voter` is the only member.
-pub fn save_initial_snapshots(
-    store: &dyn SnapshotStore,
-    voter: &Member,
-    mut states: Vec<Store>,
-) -> Result<(), SnapshotError> {
-    begin_history(&mut states, UNIX_EPOCH.elapsed().unwrap_or_default());
-    save_snapshots(store, voter, states)
-}
-
-/// Like [`save_initial_snapshots`], for states whose [history has begun](begin_history).
+/// Replaces the snapshots in `store` with one per state, in which `voter` is the only member. The states'
+/// [history must have begun](begin_history).
 pub(crate) fn save_snapshots(
     store: &dyn SnapshotStore,
     voter: &Member,

@@ -16,7 +16,7 @@ const PASSWORD_VARIABLE: &str = "KVSTORE_PASSWORD";
 /// The login of a client. A node uses it to log in to other nodes.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Certificates and login")]
-pub struct LoginOptions {
+pub(crate) struct LoginOptions {
     /// The user to log in as, with the password in --password-file or KVSTORE_PASSWORD [default: default]
     #[arg(id = "login_user", long = "user", env = "KVSTORE_USER", value_name = "NAME", global = true)]
     pub user: Option<String>,

@@ -1,8 +1,8 @@
 //! The `kvstore` program: flags, subcommands and their output.
 
 mod archive;
-pub(crate) mod bench;
-pub(crate) mod credentials;
+mod bench;
+mod credentials;
 mod demo;
 mod export;
 mod import;
@@ -17,5 +17,3 @@ mod values;
 pub use paxos_server::{Exit, Failure};
 
 pub use self::program::{main, main_with};
-#[doc(hidden)]
-pub use crate::compat::cli::*;

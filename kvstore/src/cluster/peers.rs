@@ -38,10 +38,6 @@ impl Peers {
         self.clock.get()
     }
 
-    pub(crate) fn weak_node(&self) -> Weak<Node> {
-        self.node.get().cloned().unwrap_or_default()
-    }
-
     /// The Paxos node, while it runs. Holding it delays its shutdown.
     pub(crate) fn node(&self) -> Option<Arc<Node>> {
         self.node.get().and_then(Weak::upgrade)

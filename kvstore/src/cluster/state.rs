@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
-use paxos::{GroupId, NodeId, node::Group, storage::Owner};
+use paxos::{GroupId, NodeId, node::Group};
 use paxos_server::admin::LocalNode;
 use tokio::time::timeout;
 
@@ -33,7 +33,6 @@ use crate::{
     net::ListenerKind,
     planted::{self, Bug},
     platform::Platform,
-    program::KVSTORE,
     settings::{ClusterMode, Route, Settings},
     values::ValueStore,
 };
@@ -176,12 +175,7 @@ impl Cluster {
 
     /// Executes administrative requests, and reports the status.
     pub(crate) fn local(&self) -> LocalNode {
-        self.node.get().cloned().unwrap_or_else(|| {
-            let Settings { cluster_id: cluster, node, request_timeout, .. } = self.settings;
-            let consensus = self.peers.weak_node();
-            let security = self.directory.tls().security.clone();
-            LocalNode::standalone(KVSTORE, Owner { cluster, node }, consensus, security, request_timeout)
-        })
+        self.node.get().cloned().expect("`Serving::start` sets the node before it starts a task")
     }
 
     /// A group of which this node should have a replica, but has none.

@@ -3,10 +3,10 @@
 use super::{login::split_login, tls};
 
 /// The URL scheme of a server that speaks TLS.
-pub const TLS_SCHEME: &str = "rediss://";
+pub(crate) const TLS_SCHEME: &str = "rediss://";
 
 /// `address` without its user and password, for display.
-pub fn redact(address: &str) -> String {
+pub(crate) fn redact(address: &str) -> String {
     // Lists of addresses are split at commas, even inside a password. A port that is not a number may
     // therefore be the start of a password.
     let is_truncated = |url: &str| {
@@ -19,14 +19,14 @@ pub fn redact(address: &str) -> String {
 
 /// Rewrites the address of a server outside the cluster so that it never receives this process's default
 /// login. A login in the address itself is kept.
-pub fn without_default_login(address: &str) -> String {
+pub(crate) fn without_default_login(address: &str) -> String {
     let default = if tls::is_default() { "rediss" } else { "redis" };
     let (scheme, authority) = address.split_once("://").unwrap_or((default, address));
     if authority.contains('@') { address.to_owned() } else { format!("{scheme}://:@{authority}") }
 }
 
 /// `endpoint` with its host and port replaced by `other`. The scheme and the login are kept.
-pub fn with_host(endpoint: &str, other: &str) -> String {
+pub(crate) fn with_host(endpoint: &str, other: &str) -> String {
     let start = endpoint.trim_end_matches('/').rfind(['@', '/']).map_or(0, |at| at + 1);
     format!("{}{other}", &endpoint[..start])
 }

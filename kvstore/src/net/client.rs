@@ -231,7 +231,7 @@ impl Client {
 }
 
 /// Connects and logs in like [`Client::connect`], but returns the raw stream and has no timeout.
-pub async fn connect(address: &str) -> io::Result<Stream> {
+pub(crate) async fn connect(address: &str) -> io::Result<Stream> {
     Ok(Connection::open(address, None).await?.0.into_inner())
 }
 

@@ -11,8 +11,8 @@ pub(crate) mod node_tls;
 pub(crate) mod tls;
 
 pub(crate) use paxos_server::net::{
-    Accepted, Acceptor, Duplex, ListenerKind, ListenerSet, Listeners, decode_text, host, is_address,
-    is_loopback, is_wildcard,
+    Accepted, Acceptor, Duplex, ListenerKind, ListenerSet, decode_text, host, is_address, is_loopback,
+    is_wildcard,
 };
 pub use paxos_server::{CertificateError, Certificates, PeerTls, Secret, SecretError};
 

@@ -1,4 +1,4 @@
-//! The TLS state of a running node: alarms and metrics.
+//! The TLS state of a running node, and its metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -6,11 +6,11 @@ use paxos::metrics::{Exposition, Kind};
 use paxos_server::Certificates;
 use paxos_transports::tcp::Security;
 
-use super::{address::TLS_SCHEME, tls::certificates};
+use super::tls::certificates;
 
 /// The TLS settings and counters of a node.
 #[derive(Debug, Default)]
-pub struct NodeTls {
+pub(crate) struct NodeTls {
     /// The settings of the peer transport.
     pub security: Security,
     /// Whether Redis clients are served only over TLS.
@@ -24,28 +24,18 @@ pub struct NodeTls {
 
 impl NodeTls {
     /// The state of a node that has not advertised a TLS listener yet.
-    pub fn new(security: Security, is_only_way: bool) -> Self {
+    pub(crate) fn new(security: Security, is_only_way: bool) -> Self {
         Self { security, is_only_way, ..Self::default() }
     }
 
-    /// The URL for calling the node at `address`. All nodes are assumed to use TLS in the same way.
-    pub fn endpoint(&self, address: &str) -> String {
-        if self.is_only_way { format!("{TLS_SCHEME}{address}") } else { address.to_owned() }
-    }
-
     /// Counts a failed TLS handshake. The listener has already warned of it.
-    pub fn record_failed_handshake(&self, peer: std::net::SocketAddr, error: &std::io::Error) {
+    pub(crate) fn record_failed_handshake(&self, peer: std::net::SocketAddr, error: &std::io::Error) {
         self.failed_handshakes.fetch_add(1, Relaxed);
         tracing::debug!(%peer, "TLS handshake failed: {error}");
     }
 
-    /// Problems that need an operator's attention.
-    pub fn alarms(&self) -> Vec<String> {
-        certificates().map(Certificates::alarms).unwrap_or_default()
-    }
-
     /// Appends the TLS metrics.
-    pub fn expose(&self, to: &mut Exposition) {
+    pub(crate) fn expose(&self, to: &mut Exposition) {
         let names = [
             "kvstore_tls_certificate_expiry_seconds",
             "kvstore_tls_ca_expiry_seconds",

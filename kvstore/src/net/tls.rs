@@ -5,8 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use paxos_server::{CertificateError, Certificates, PeerTls};
-use paxos_transports::tcp::Security;
+use paxos_server::{Certificates, PeerTls};
 
 static CERTIFICATES: OnceLock<Certificates> = OnceLock::new();
 static IS_DEFAULT: AtomicBool = AtomicBool::new(false);
@@ -17,7 +16,7 @@ pub fn install_certificates(certificates: Certificates) {
 }
 
 /// The certificates of this process, if any are installed.
-pub fn certificates() -> Option<&'static Certificates> {
+pub(crate) fn certificates() -> Option<&'static Certificates> {
     CERTIFICATES.get()
 }
 
@@ -65,10 +64,6 @@ pub enum TlsConfigError {
     ClientAuthWithoutCa,
     #[error("--tls-client-auth needs --tls-resp: clients of --resp present no certificate")]
     ClientAuthWithoutListener,
-    #[error("--tls-peer-name needs --tls-peers prefer or require")]
-    PeerNameWithoutTls,
-    #[error("--tls-peers needs --tls-cert, --tls-key and --tls-ca: {0}")]
-    Peers(CertificateError),
 }
 
 impl TlsConfig {
@@ -83,19 +78,6 @@ impl TlsConfig {
             true if !has_ca() => Err(TlsConfigError::ClientAuthWithoutCa),
             true if self.resp.is_none() => Err(TlsConfigError::ClientAuthWithoutListener),
             _ => Ok(()),
-        }
-    }
-
-    /// Validates all settings, and returns those of the peer transport.
-    pub(crate) fn security(&self) -> Result<Security, TlsConfigError> {
-        self.check_listeners()?;
-        match (self.peers, certificates()) {
-            (PeerTls::Off, _) if self.peer_name.is_some() => Err(TlsConfigError::PeerNameWithoutTls),
-            (PeerTls::Off, _) => Ok(Security::default()),
-            (_, None) => Err(TlsConfigError::NoCertificate("--tls-peers")),
-            (peers, Some(certificates)) => certificates
-                .security(self.peer_name.clone(), peers == PeerTls::Require)
-                .map_err(TlsConfigError::Peers),
         }
     }
 }

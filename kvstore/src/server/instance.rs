@@ -18,7 +18,7 @@ use super::{
 use crate::{
     cluster::{Announcement, Cluster},
     coordinator::{Coordinator, Quota, monitor_quota, receive_accesses},
-    platform::{Platform, System},
+    platform::Platform,
     services::Services,
     settings::{Options, Route, Settings, Tuning},
 };
@@ -33,7 +33,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// The state machine of each group must be a `Sessions<Machine>`.
+    /// A server for tests of the command path. It has no node, so it cannot report its status.
+    #[cfg(test)]
     pub(crate) fn new(settings: Settings, options: Options, groups: Vec<Group>) -> Self {
         let tuning = Tuning::new(&settings, &options);
         Self::with_tuning(
@@ -41,12 +42,12 @@ impl Server {
             options,
             tuning,
             groups.into_iter().map(Some).collect(),
-            Arc::new(System::default()),
+            Arc::new(crate::platform::System::default()),
         )
     }
 
-    /// Like [`new`](Self::new), with initial values for the settings that `options` does not cover. A group
-    /// that is on other nodes is `None`.
+    /// `tuning` has the initial values of the settings that `options` does not cover. The state machine of
+    /// each group must be a `Sessions<Machine>`. A group that is on other nodes is `None`.
     pub(crate) fn with_tuning(
         settings: Settings,
         options: Options,

@@ -26,11 +26,8 @@ mod transaction;
 #[cfg(test)]
 pub(crate) use self::handlers::catalog;
 pub(crate) use self::{
-    context::Run,
     handlers::TABLE,
     instance::Server,
     listener::{Ports, serve as serve_clients},
     reserve::RESERVED_CONNECTIONS,
 };
-#[doc(hidden)]
-pub use crate::compat::server::*;

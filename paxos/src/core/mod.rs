@@ -184,34 +184,6 @@ pub(crate) use self::{appending::Append, catch_up::Restraint, tail::Tail, tombst
 pub(crate) use self::{extension::Extension, requests::Endorsement};
 use crate::types::{Ballot, GroupIdentity, Identity, Incarnation, NodeId, Time};
 
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "renamed to `LogHash`")]
-pub type Checkpoint = LogHash;
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "renamed to `DurableState`")]
-pub type Holding = DurableState;
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "renamed to `IncarnationState`")]
-pub type Life = IncarnationState;
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "renamed to `HeartbeatState`")]
-pub type Pulse = HeartbeatState;
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "moved to `paxos::address_book`")]
-pub mod address_book {
-    pub use crate::address_book::*;
-}
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.1", note = "moved to `paxos::peers`")]
-pub mod peers {
-    pub use crate::peers::*;
-}
-
 /// One replica of one group. See the [driver contract](self).
 #[derive(Clone, Debug, Hash)]
 pub struct Replica {

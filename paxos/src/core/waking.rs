@@ -16,12 +16,6 @@ impl Replica {
         }
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `is_quiesced`")]
-    pub const fn is_resting(&self) -> bool {
-        self.is_quiesced()
-    }
-
     /// Wakes the replica if `input` creates work.
     pub(super) fn wake_for(&mut self, input: &Input) {
         let brings_work = match input {

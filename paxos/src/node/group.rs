@@ -563,12 +563,6 @@ impl Group {
         liveness.has_news.notify_one();
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `notify_promptly`")]
-    pub fn hurry_to(&self, nodes: Vec<NodeId>) {
-        self.notify_promptly(nodes);
-    }
-
     /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
     /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {

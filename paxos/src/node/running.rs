@@ -224,22 +224,10 @@ impl Node {
         message.is_ok_and(|message| self.environment.transport.send(peer, &message).is_ok())
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `broadcast`")]
-    pub fn send_letter(&self, message: impl Into<Bytes>) -> usize {
-        self.broadcast(message)
-    }
-
     /// Sets the handler for peers' [broadcasts](Self::broadcast). It is called from the transport's tasks, in
     /// order for each peer, and must not block. Only the first call to this method has an effect.
     pub fn on_broadcast(&self, handler: impl Fn(NodeId, Bytes) + Send + Sync + 'static) {
         let _ = self.router.peer_message_handler.set(Box::new(handler));
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `on_broadcast`")]
-    pub fn take_letters(&self, take: impl Fn(NodeId, Bytes) + Send + Sync + 'static) {
-        self.on_broadcast(take);
     }
 
     /// Subscribes to future changes in peers' connections and liveness. A receiver that lags by more than 256

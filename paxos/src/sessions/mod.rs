@@ -72,17 +72,12 @@ mod snapshot;
 mod table;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
-#[cfg(feature = "runtime")]
-mod typed;
 mod wire;
 
 #[cfg(feature = "runtime")]
 #[doc(hidden)]
 pub use self::batcher::{Batcher, Link, Outcomes};
 
-#[cfg(feature = "runtime")]
-#[allow(deprecated)]
-pub use self::typed::TypedSessionClient;
 #[cfg(feature = "runtime")]
 pub(crate) use self::{batcher::DEFERRED, wire::BARE};
 #[cfg(feature = "runtime")]

@@ -2,10 +2,6 @@
 
 use std::{env, ops::RangeInclusive};
 
-fn number(variable: &str) -> Option<u64> {
-    env::var(variable).ok()?.parse().ok()
-}
-
 /// Fails the test on a bad value, with which it would search less than was asked.
 fn checked(variable: &str, valid: RangeInclusive<u64>) -> Option<u64> {
     let text = env::var(variable).ok().filter(|text| !text.is_empty())?;
@@ -14,13 +10,12 @@ fn checked(variable: &str, valid: RangeInclusive<u64>) -> Option<u64> {
     value
 }
 
-/// `default` times `PAXOS_SEARCH`, unless the search's own `variable` from release 0.2.4 is set.
-pub(super) fn length(variable: &str, default: u64) -> u64 {
-    number(variable)
-        .unwrap_or_else(|| default.saturating_mul(checked("PAXOS_SEARCH", 1..=1_000_000).unwrap_or(1)))
+/// `default` times `PAXOS_SEARCH`.
+pub(super) fn length(default: u64) -> u64 {
+    default.saturating_mul(checked("PAXOS_SEARCH", 1..=1_000_000).unwrap_or(1))
 }
 
-/// `PAXOS_SEED`, or its name in release 0.2.4.
+/// `PAXOS_SEED`.
 pub(super) fn first_seed() -> u64 {
-    checked("PAXOS_SEED", 0..=u64::MAX / 2).or_else(|| number("PAXOS_STORAGE_SEED")).unwrap_or(0)
+    checked("PAXOS_SEED", 0..=u64::MAX / 2).unwrap_or(0)
 }

@@ -131,12 +131,6 @@ impl<'a> Frame<'a> {
         self.bytes.get(PREFIX_BYTES).copied().is_some_and(peer_message::is_peer_message)
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `is_peer_message`")]
-    pub fn is_letter(&self) -> bool {
-        self.is_peer_message()
-    }
-
     /// Decodes the frame as an application-level peer message. The result is a slice of the received bytes.
     ///
     /// # Errors
@@ -144,12 +138,6 @@ impl<'a> Frame<'a> {
     /// As for [`message`](Self::message).
     pub fn peer_message(&self) -> Result<Bytes, WireError> {
         self.from(PREFIX_BYTES).take_all().map(|PeerMessage(payload)| payload)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `peer_message`")]
-    pub fn letter(&self) -> Result<Bytes, WireError> {
-        self.peer_message()
     }
 
     #[cfg(feature = "runtime")]

@@ -56,12 +56,6 @@ impl Outgoing {
         let prefix = Prefix { cluster, from, storage, group: NO_GROUP };
         Self::of(&(prefix, PeerMessage(payload)), Lane::Bulk)
     }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `encode_peer_message`")]
-    pub fn encode_letter(sender: Identity, payload: Bytes) -> Result<Self, WireError> {
-        Self::encode_peer_message(sender, payload)
-    }
 }
 
 #[cfg(test)]

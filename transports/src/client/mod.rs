@@ -58,14 +58,11 @@ mod handle;
 mod protocol;
 mod routing;
 mod server;
-mod typed;
 mod watches;
 
 #[cfg(fuzzing)]
 pub use self::protocol::fuzz;
 pub(crate) use self::server::{Accepted, is_client};
-#[allow(deprecated)]
-pub use self::typed::TypedClient;
 pub use self::{
     config::{ClientConfig, ServerConfig},
     handle::{Client, ConnectError, connect},

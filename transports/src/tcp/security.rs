@@ -95,12 +95,6 @@ impl Security {
         self.plaintext.load(Relaxed)
     }
 
-    /// The former name of [`plaintext_connections`](Self::plaintext_connections).
-    #[deprecated(since = "0.2.1", note = "renamed to `plaintext_connections`")]
-    pub fn connections_in_the_clear(&self) -> usize {
-        self.plaintext_connections()
-    }
-
     /// Like [`introduction`](super::introduction), with these settings.
     ///
     /// # Errors

@@ -32,9 +32,6 @@ use crate::log::{
     names::{is_data, wrong_backend},
 };
 
-/// Users filter logs by this name, so it does not follow the module's path.
-const LOG_TARGET: &str = "paxos_backends::durable::directory";
-
 const LOCK: &str = "lock";
 const IDENTITY: &str = "identity";
 const LAST_COMMIT: &str = "last-commit";
@@ -111,12 +108,12 @@ impl Directory {
     pub(super) fn repair(&mut self) -> Result<(), StorageError> {
         if !read_identity(&self.path, self.backend).is_ok_and(|found| found == Some(self.identity)) {
             replace(&self.path, IDENTITY, encode_identity(self.backend, self.identity).as_bytes())?;
-            tracing::warn!(target: LOG_TARGET, directory = %self, "rewrote the file {IDENTITY}, which was lost or damaged");
+            tracing::warn!(directory = %self, "rewrote the file {IDENTITY}, which was lost or damaged");
         }
         if !open_last_commit(&self.path, self.identity).is_ok_and(|(_, commit)| commit == self.last_synced) {
             replace(&self.path, LAST_COMMIT, &encode_last_commit(self.identity, self.last_synced))?;
             self.last_commit = open_last_commit(&self.path, self.identity)?.0;
-            tracing::warn!(target: LOG_TARGET, directory = %self, "rewrote the file {LAST_COMMIT}, which was lost or damaged");
+            tracing::warn!(directory = %self, "rewrote the file {LAST_COMMIT}, which was lost or damaged");
         }
         Ok(())
     }

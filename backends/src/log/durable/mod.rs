@@ -225,10 +225,10 @@ impl<E: Engine> Store<E> {
         self.headroom.renew(number);
         space::reserve_inodes(self.directory.path());
         for finding in &findings {
-            tracing::warn!(target: LOG_TARGET, directory = %self.directory, ?finding, "the last write was incomplete");
+            tracing::warn!(directory = %self.directory, ?finding, "the last write was incomplete");
         }
         for finding in &verified.findings {
-            tracing::error!(target: LOG_TARGET, files, ?finding, "storage is damaged");
+            tracing::error!(files, ?finding, "storage is damaged");
         }
         findings.append(&mut verified.findings);
         let recovered = Recovered { identity, incarnation, groups: verified.ledger.recovered(), findings };
@@ -411,7 +411,7 @@ impl<E: Engine> Storage for Store<E> {
         match self.engine.check_files() {
             Ok(()) => match self.directory.repair() {
                 Err(error) if is_shortage(&error) => {
-                    tracing::warn!(target: LOG_TARGET, %error, "cannot check or rewrite a small file yet");
+                    tracing::warn!(%error, "cannot check or rewrite a small file yet");
                     Ok(())
                 }
                 repaired => repaired.map_err(|error| StorageError::Corrupt(error.to_string())),
@@ -525,6 +525,3 @@ macro_rules! storage_by_store {
     };
 }
 pub(crate) use storage_by_store;
-
-/// Users filter logs by this name, so it does not follow the module's path.
-const LOG_TARGET: &str = "paxos_backends::durable";

@@ -10,9 +10,6 @@ use paxos::{
     storage::StorageError,
 };
 
-/// Users filter logs by this name, so it does not follow the module's path.
-const LOG_TARGET: &str = "paxos_backends::durable::space";
-
 /// The names of the files that reserve space.
 pub(super) const RESERVE: &str = "reserve";
 pub(super) const HEADROOM: &str = "headroom";
@@ -87,7 +84,7 @@ pub(super) fn release_inodes_if_needed(store: &Path) {
     if directory::free_inodes(store).is_some_and(|free| free < RESERVED_INODES) {
         (1..RESERVED_INODES).for_each(|number| drop(fs::remove_file(reserve.join(number.to_string()))));
         if fs::remove_dir(&reserve).is_ok() {
-            tracing::warn!(target: LOG_TARGET, directory = %store.display(), "the disk has no free inodes: released the reserved ones");
+            tracing::warn!(directory = %store.display(), "the disk has no free inodes: released the reserved ones");
         }
     }
 }
@@ -121,7 +118,7 @@ impl Reserve {
             // A copy-on-write file system frees the space only then.
             let _ = directory::sync_file_system(&self.path.with_file_name(""));
 
-            tracing::warn!(target: LOG_TARGET, file = %self.path.display(), "disk full: released the reserved space");
+            tracing::warn!(file = %self.path.display(), "disk full: released the reserved space");
         }
         is_released
     }

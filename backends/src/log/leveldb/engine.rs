@@ -22,9 +22,6 @@ use super::{
 };
 use crate::log::durable::{Changes, Engine, Extent, Key, Ledger, Opening, Visit, check_file, require};
 
-/// Users filter logs by this name, so it does not follow the module's path.
-const LOG_TARGET: &str = "paxos_backends::leveldb::engine";
-
 /// The size at which the head becomes a table.
 const TABLE_BYTES: u64 = 8 << 20;
 /// On a small disk, tables are shrunk so that this many fit.
@@ -310,7 +307,7 @@ impl Engine for LevelDbEngine {
         if has_log && has_manifest && read(CURRENT) == current.as_bytes() {
             return Ok(());
         }
-        tracing::warn!(target: LOG_TARGET, directory = %path.display(), "LevelDB's log or manifest is lost or damaged; writing it again");
+        tracing::warn!(directory = %path.display(), "LevelDB's log or manifest is lost or damaged; writing it again");
         if !self.rotate(0, 0)? {
             return Err(StorageError::Corrupt(format!(
                 "{} is damaged, and the disk is full",

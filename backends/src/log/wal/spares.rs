@@ -25,9 +25,6 @@ use super::{
 };
 use crate::log::durable::require;
 
-/// Users filter logs by this name, so it does not follow the module's path.
-const LOG_TARGET: &str = "paxos_backends::wal::spares";
-
 pub(super) const PREFIX: &str = "spare-";
 /// The maximum number of spare files kept. With the default settings, a snapshot releases four segments at
 /// once, and the log needs all of them again before the next snapshot.
@@ -164,8 +161,8 @@ impl Spares {
         match thread.join() {
             Ok(Ok(spare)) => self.ready.push(spare),
             // Retried when the file is needed.
-            Ok(Err(error)) => tracing::debug!(target: LOG_TARGET, %error, "no segment could be preallocated"),
-            Err(_) => tracing::error!(target: LOG_TARGET, "the preallocation thread panicked"),
+            Ok(Err(error)) => tracing::debug!(%error, "no segment could be preallocated"),
+            Err(_) => tracing::error!("the preallocation thread panicked"),
         }
     }
 
@@ -212,7 +209,7 @@ impl Spares {
         match thread::Builder::new().name("wal-prepare".into()).spawn(move || prepare(path, bytes, &signal)) {
             Ok(thread) => self.preparing = Some(Preparing { thread, is_urgent, bytes }),
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot start the preallocation thread; creating segments on demand");
+                tracing::warn!(%error, "cannot start the preallocation thread; creating segments on demand");
             }
         }
     }

@@ -94,9 +94,6 @@
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
 
 mod commands;
-#[cfg(feature = "compat")]
-#[doc(hidden)]
-pub mod compat;
 mod dispatch;
 mod exec;
 mod machine;

@@ -118,12 +118,6 @@ impl<R: Read> Snapshot<R> {
         self.reader.read_bytes
     }
 
-    /// The former name of [`take_skipped`](Self::take_skipped).
-    #[deprecated = "renamed to `take_skipped`"]
-    pub fn take_passed_over(&mut self) -> Option<&'static str> {
-        self.take_skipped()
-    }
-
     /// Removes and returns the description of a skipped item that is not a key, such as a function library.
     pub fn take_skipped(&mut self) -> Option<&'static str> {
         self.skipped.pop()

@@ -39,7 +39,7 @@ pub(in crate::cli) struct BenchCommand {
     bench: BenchOptions,
     /// Also measure this server, as in redis://user:password@host:6379, and print how the two compare. They
     /// are measured in alternating one-second rounds, so that background load affects both equally
-    #[arg(long, alias = "beside", value_name = "URL")]
+    #[arg(long, value_name = "URL")]
     against: Option<String>,
     #[command(flatten)]
     client: ClientOptions,

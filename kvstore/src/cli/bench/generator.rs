@@ -18,7 +18,7 @@ use super::{
 
 /// The progress of a run, reported once per second.
 #[derive(Clone, Copy, Debug)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The time since the start, including the warm-up.
     pub elapsed: Duration,
     /// Successful commands in the last second.
@@ -33,7 +33,7 @@ pub struct Progress {
 /// # Errors
 ///
 /// A thread cannot be started, or [`BenchOptions::command`] is invalid.
-pub async fn run(
+pub(crate) async fn run(
     options: &BenchOptions,
     targets: &[Target],
     timeout: Duration,

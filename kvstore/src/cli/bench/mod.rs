@@ -6,13 +6,13 @@
 
 mod cache;
 mod command;
-pub(crate) mod generator;
-pub(crate) mod options;
-pub(crate) mod plot;
+pub(super) mod generator;
+pub(super) mod options;
+mod plot;
 mod replies;
-pub(crate) mod report;
+mod report;
 mod tally;
-pub(crate) mod target;
+pub(super) mod target;
 mod template;
 mod worker;
 

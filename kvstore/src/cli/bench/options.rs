@@ -6,7 +6,7 @@ use clap::Args;
 
 /// The load to generate.
 #[derive(Clone, Debug, Args)]
-pub struct BenchOptions {
+pub(crate) struct BenchOptions {
     /// The number of clients, each with its own connection
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub clients: u32,

@@ -21,7 +21,7 @@ const CURVES: [(&str, &str, Percentile); 3] = [
 ];
 
 /// Draws the runs of a sweep as SVG, with throughput on the x axis and latency on a logarithmic y axis.
-pub fn svg(title: &str, runs: &[Summary]) -> String {
+pub(crate) fn svg(title: &str, runs: &[Summary]) -> String {
     let runs: Vec<_> = runs.iter().filter(|run| run.commands > 0).collect();
     let fastest = runs.iter().map(|run| run.per_second()).fold(1.0, f64::max);
     let step = round_step(fastest / 5.0);

@@ -9,7 +9,7 @@ use super::{options::BenchOptions, tally::Tally};
 
 /// The load of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Load {
+pub(crate) struct Load {
     /// The number of clients.
     pub clients: u32,
     /// The length of values, in bytes.
@@ -33,7 +33,7 @@ pub struct Load {
 
 /// Latencies in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Percentiles {
+pub(crate) struct Percentiles {
     /// The minimum.
     pub min: u64,
     /// The median.
@@ -64,7 +64,7 @@ impl Percentiles {
 
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Summary {
+pub(crate) struct Summary {
     /// The load.
     pub load: Load,
     /// Commands that succeeded during the measurement.
@@ -124,7 +124,7 @@ impl Summary {
     }
 
     /// Successful commands per second.
-    pub fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         self.writes_per_second + self.reads_per_second
     }
 }
@@ -163,7 +163,7 @@ impl fmt::Display for Summary {
 /// The contents of a result file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Results {
+pub(crate) enum Results {
     /// From `kvstore bench`.
     One(Box<Summary>),
     /// From `kvstore bench sweep`.
@@ -175,7 +175,7 @@ pub enum Results {
 
 impl Results {
     /// The runs.
-    pub fn runs(&self) -> &[Summary] {
+    pub(crate) fn runs(&self) -> &[Summary] {
         match self {
             Self::One(run) => std::slice::from_ref(run),
             Self::Many { runs } => runs,
@@ -185,7 +185,7 @@ impl Results {
 
 /// One metric of two runs.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Comparison {
+pub(crate) struct Comparison {
     /// The run's position in the sweep, starting at 1.
     pub run: usize,
     /// The name of the metric.
@@ -204,7 +204,7 @@ impl Comparison {
     /// # Errors
     ///
     /// The files differ in their number of runs, or in a run's load.
-    pub fn of(before: &Results, after: &Results) -> Result<Vec<Self>, String> {
+    pub(crate) fn of(before: &Results, after: &Results) -> Result<Vec<Self>, String> {
         let before = before.runs();
         let after = after.runs();
         if before.len() != after.len() {

@@ -18,7 +18,7 @@ pub(super) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
 
 /// A server that receives load.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
+pub(crate) struct Target {
     /// Host and port.
     pub address: String,
     /// Whether it serves each hash slot; `None` for all of them.
@@ -27,7 +27,7 @@ pub struct Target {
 
 impl Target {
     /// A server that receives all keys.
-    pub fn any(address: &str) -> Self {
+    pub(crate) fn any(address: &str) -> Self {
         Self { address: address.to_owned(), slots: None }
     }
 
@@ -36,7 +36,7 @@ impl Target {
     /// # Errors
     ///
     /// The reply is malformed, or leaves slots unassigned.
-    pub fn masters(reply: &Value) -> Result<Vec<Self>, String> {
+    pub(crate) fn masters(reply: &Value) -> Result<Vec<Self>, String> {
         let unreadable = || {
             "malformed CLUSTER SLOTS reply: expected two slots, a host and a port for each range".to_owned()
         };

@@ -103,7 +103,9 @@ impl Auth {
                 let _ = self.change_default(|_| {}).await;
             }
             let alarm = self.users.is_password_stale().then(|| STALE_PASSWORD.into());
-            self.cluster.local().set_alarm(AlarmKind::StalePassword, alarm);
+            if let Some(node) = self.cluster.node.get() {
+                node.set_alarm(AlarmKind::StalePassword, alarm);
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -28,7 +28,7 @@ const MAX_RETAINED_BYTES: u64 = 16 << 20;
 
 /// The connected clients.
 #[derive(Debug, Default)]
-pub struct Clients {
+pub(crate) struct Clients {
     tuning: Arc<Tuning>,
     /// This process numbers its clients from `id_base + 1`.
     id_base: AtomicU64,
@@ -53,17 +53,12 @@ impl Clients {
     }
 
     /// The number of connected clients.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.lock().len()
     }
 
-    /// Whether no client is connected.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// The number of connections since startup.
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.total.load(Relaxed)
     }
 

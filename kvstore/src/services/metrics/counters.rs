@@ -6,7 +6,7 @@ use paxos::metrics::{Counter, Gauge, Histogram};
 
 /// The counters of one command.
 #[derive(Debug)]
-pub struct CommandMetrics {
+pub(crate) struct CommandMetrics {
     /// The command's name.
     pub name: &'static str,
     /// Successful calls.
@@ -28,7 +28,7 @@ impl CommandMetrics {
     }
 
     /// Counts calls with the same outcome and duration.
-    pub fn count(&self, failed: bool, duration: Duration, calls: u64) {
+    pub(crate) fn count(&self, failed: bool, duration: Duration, calls: u64) {
         if failed { &self.failed } else { &self.done }.add(calls);
         self.duration.record_times(duration, calls);
     }
@@ -40,7 +40,7 @@ impl CommandMetrics {
 
 /// The server's counters.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// In the order of the command table.
     pub commands: Vec<CommandMetrics>,
     /// Commands for groups that another node led.
@@ -49,8 +49,6 @@ pub struct Metrics {
     pub unknown_commands: Counter,
     /// Connections rejected by `maxclients` or protected mode.
     pub refused_clients: Counter,
-    /// 1 once shutdown has begun.
-    pub stopping: Gauge,
     /// Open HTTP connections.
     pub http_connections: Gauge,
     /// HTTP connections that were closed in favor of newer ones.
@@ -59,20 +57,19 @@ pub struct Metrics {
 
 impl Metrics {
     /// Zeroed counters for these commands.
-    pub fn new(commands: impl IntoIterator<Item = &'static str>) -> Self {
+    pub(crate) fn new(commands: impl IntoIterator<Item = &'static str>) -> Self {
         Self {
             commands: commands.into_iter().map(CommandMetrics::new).collect(),
             forwarded: Counter::default(),
             unknown_commands: Counter::default(),
             refused_clients: Counter::default(),
-            stopping: Gauge::default(),
             http_connections: Gauge::default(),
             http_evicted: Counter::default(),
         }
     }
 
     /// The number of calls of known commands.
-    pub fn answered(&self) -> u64 {
+    pub(crate) fn answered(&self) -> u64 {
         self.commands.iter().map(CommandMetrics::calls).sum()
     }
 }

@@ -4,5 +4,5 @@ mod counters;
 mod stats;
 mod traffic;
 
-pub use self::counters::Metrics;
+pub(crate) use self::counters::Metrics;
 pub(crate) use self::{stats::Stats, traffic::Traffic};

@@ -18,12 +18,6 @@ impl Node {
     pub fn strangers(&self) -> Vec<Stranger> {
         self.environment.liveness.strangers()
     }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.1", note = "renamed to `duplicates`")]
-    pub fn doubles(&self) -> Vec<Duplicate> {
-        self.duplicates()
-    }
 }
 
 /// Halts the node if it runs on a copy of its disk while the original is running. The transport has already

@@ -183,9 +183,3 @@ pub use self::{
     typed::{OfTyped, TypedAuditor, TypedScript, TypedWorkload},
 };
 pub use super::random::Random;
-
-// Former names. Re-exports, unlike type aliases, also keep `use What::*` working.
-#[doc(hidden)]
-pub use self::{
-    machine::PayloadKind as What, rig::Packet as Letter, shrink::shrink_with_progress as shrink_telling,
-};

@@ -15,7 +15,7 @@ const BATCHES: usize = 40;
 
 pub(super) async fn random_histories_match_the_model(fixture: &mut Fixture<'_>) -> Outcome {
     let first = search::first_seed();
-    let histories = search::length("PAXOS_STORAGE_HISTORIES", HISTORIES);
+    let histories = search::length(HISTORIES);
     for seed in first..first.saturating_add(histories) {
         fixture.place = (fixture.new_place)();
         history(fixture, seed)

@@ -38,10 +38,6 @@ use crate::{transport::Transport, types::NodeId};
 /// How long the suite waits for an expected event before it fails.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The former name of [`TIMEOUT`].
-#[deprecated(since = "0.2.1", note = "renamed to `TIMEOUT`")]
-pub const PATIENCE: Duration = TIMEOUT;
-
 /// A failed scenario.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("scenario '{scenario}': {detail}")]

@@ -3,12 +3,11 @@
 use std::{
     fmt,
     ops::Deref,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use paxos::{Group, Node, NodeId, alarm::AlarmKind, node::Condition, storage::Owner};
-use paxos_transports::tcp::Security;
+use paxos::{Group, NodeId, alarm::AlarmKind, node::Condition};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -28,8 +27,6 @@ use crate::{
     failure::Failure,
     manifest::Manifest,
     node_context::{NodeContext, Sharding, Stop},
-    platform::{Prober, System},
-    program::Program,
     restore::Phase,
     state::{Event, InSync, Stage},
 };
@@ -48,20 +45,6 @@ pub struct LocalNode {
 impl LocalNode {
     pub(crate) fn new(context: NodeContext, http: Option<Http>) -> Self {
         Self { context: Arc::new(Box::new(context)), http: http.map(Arc::new) }
-    }
-
-    /// For a program that has assembled its node from the library's parts, without a [`Server`](crate::Server).
-    #[doc(hidden)]
-    pub fn standalone(
-        program: Program,
-        owner: Owner,
-        consensus: Weak<Node>,
-        security: Security,
-        request_timeout: Duration,
-    ) -> Self {
-        let prober = Prober { platform: Arc::new(System(program.plugins)), security };
-        let context = NodeContext::new(program, owner, consensus, prober);
-        Self::new(NodeContext { request_timeout, ..context }, None)
     }
 
     /// Executes a request in the selected groups, in parallel. A [`Protocol`](super::Protocol) returns the JSON of

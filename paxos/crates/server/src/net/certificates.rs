@@ -33,13 +33,6 @@ impl Certificates {
         let files = CredentialFiles { certificate, authorities };
         Ok(Self(Credentials::load(files)?, Arc::default()))
     }
-
-    /// The name of `from_files` in `kvstore` 0.2.0.
-    #[doc(hidden)]
-    #[deprecated = "use `from_files`"]
-    pub fn load(pair: Option<(PathBuf, PathBuf)>, authorities: Option<PathBuf>) -> Result<Self, String> {
-        Self::from_files(pair, authorities).map_err(|error| error.to_string())
-    }
 }
 
 impl Certificates {

@@ -198,19 +198,3 @@ impl Acceptor {
         Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not speak TLS"))
     }
 }
-
-/// The names in `kvstore` 0.2.0.
-#[doc(hidden)]
-impl Incoming {
-    pub fn door(&self) -> ListenerKind {
-        self.kind()
-    }
-
-    pub fn turn_away(&self, why: &[u8]) {
-        self.reject(why);
-    }
-
-    pub async fn enter(self) -> io::Result<Stream> {
-        self.handshake().await
-    }
-}

@@ -32,12 +32,6 @@ impl Secret {
         let line = text.lines().next().filter(|line| !line.is_empty());
         line.map(|line| Self(line.to_owned())).ok_or_else(|| SecretError::Empty(file.into()))
     }
-
-    /// The name of `from_file` in `kvstore` 0.2.0.
-    #[doc(hidden)]
-    pub fn read(file: &Path) -> Result<Self, String> {
-        Self::from_file(file).map_err(|error| error.to_string())
-    }
 }
 
 impl fmt::Debug for Secret {

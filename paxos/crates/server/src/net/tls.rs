@@ -68,22 +68,6 @@ pub(crate) struct FailedProbe {
 }
 
 impl Certificates {
-    /// Reloads the files when they change, and immediately on `SIGHUP`, and logs when they are about to expire. Runs
-    /// until it is dropped. A node does not need this for its [`certificates`](crate::Config::certificates).
-    #[doc(hidden)]
-    pub async fn keep_current(&self) {
-        let mut logged = Vec::new();
-        let log = || {
-            let alarms = self.alarms();
-            alarms
-                .iter()
-                .filter(|alarm| !logged.contains(*alarm))
-                .for_each(|alarm| tracing::warn!("{alarm}"));
-            logged = alarms;
-        };
-        self.keep_current_with(|_| async { Vec::new() }, || async { None }, log).await;
-    }
-
     /// `probe` connects to each peer with the given certificates. `link_alarm` names a peer with which the current ones
     /// fail. `report` follows each check.
     pub(crate) async fn keep_current_with<

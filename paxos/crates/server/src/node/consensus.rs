@@ -140,7 +140,7 @@ pub(crate) async fn close(mut consensus: Arc<Node>) {
 
 /// On a small disk, takes snapshots and trims the log earlier, so that the log uses only a fraction of it. A
 /// [`Server`](crate::Server) does this by itself.
-pub fn fit_to_disk(config: &mut Config, disk_bytes: u64, groups: u16) {
+fn fit_to_disk(config: &mut Config, disk_bytes: u64, groups: u16) {
     let share = |divisor: u64| (disk_bytes / divisor / u64::from(groups.max(1))).max(MIN_SNAPSHOT_BYTES);
     // A value of 0 disables the trigger, and stays 0.
     config.snapshot_bytes = config.snapshot_bytes.min(share(SNAPSHOT_DIVISOR));

@@ -59,8 +59,6 @@ pub use self::{
     sharding::ShardHost,
     stages::{Opening, Starting},
 };
-#[doc(hidden)]
-pub use self::{consensus::fit_to_disk, routes::serve_operators};
 pub(crate) use self::{
     definition::{Definition, Extras},
     directory::clear,

@@ -21,11 +21,11 @@ use super::{commit_indexes, running::Running};
 use crate::{
     admin::{self, FullReport, Http, LocalNode},
     draining::Draining,
-    http::{self, Limits, Site},
+    http::{self, Site},
     http_error::HttpError,
     members::Members,
-    net::{ListenerSet, Secret},
-    platform::{Startup, expose_process},
+    net::Secret,
+    platform::expose_process,
 };
 
 /// What a node's tasks and routes share.
@@ -125,27 +125,6 @@ fn expose_placement(local: &LocalNode, to: &mut Exposition) {
     }
     to.family("paxos_placement_largest_group_bytes", Kind::Gauge, "Size of the cluster's largest shard");
     to.value(&[], groups().map(|it| it.bytes).max().unwrap_or_default());
-}
-
-/// Serves the operators' port of a [standalone](LocalNode::standalone) node until `stopped` completes.
-pub async fn serve_operators(
-    local: LocalNode,
-    running: Arc<dyn Running>,
-    listeners: ListenerSet,
-    stopped: impl Future,
-) {
-    let instance = Instance {
-        local,
-        running,
-        password: None,
-        monitor_password: None,
-        allow_unauthenticated_access: false,
-        own_metrics: Box::new(|_| ()),
-        is_witness: false,
-    };
-    let site = Site::starting(Startup::default());
-    attach(&site, &Arc::new(instance));
-    http::serve(site, listeners, Limits::OPERATORS, stopped).await;
 }
 
 pub(super) fn attach(site: &Site, node: &Arc<Instance>) {

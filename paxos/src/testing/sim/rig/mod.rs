@@ -1,6 +1,5 @@
 //! A manually driven cluster, for scripted scenarios.
 
-mod deprecated;
 mod disks;
 mod host;
 mod link;

@@ -27,16 +27,6 @@ pub(crate) struct Case {
     witness: Option<usize>,
 }
 
-/// Release 0.2.4 had one subject per name, and its witness was node 3.
-const RELEASED_NAMES: [(&str, &str); 6] = [
-    ("1of1", "grow return-of-sole-voter"),
-    ("1of2", "force-disjoint move-of-two"),
-    ("1of3", "demote-leader remove-leader replace-leader move-leader skip"),
-    ("2of3", "write failover transfer priority shrink demote remove replace-follower move readmit"),
-    ("2of3", "repair-chosen repair-vote snapshot"),
-    ("3of3", "add promote replace return return-at-fence return-of-voter"),
-];
-
 impl Case {
     /// Each operation on each node whose role permits it, with a witness in each position and without one.
     pub(super) fn all() -> impl Iterator<Item = Self> {
@@ -69,25 +59,10 @@ impl Case {
         }
     }
 
-    /// Its name, and the one in release 0.2.4 if it had one.
-    pub(super) fn names(self) -> impl Iterator<Item = String> {
-        let name = self.to_string();
-        let mut released =
-            RELEASED_NAMES.iter().flat_map(|(subject, names)| names.split(' ').map(move |it| (it, subject)));
-        let old = released.find_map(|(old, subject)| {
-            let operation =
-                ["-leader", "-follower", "-of-two"].iter().find_map(|it| old.strip_suffix(it)).unwrap_or(old);
-            let variant = name.strip_prefix(&format!("{operation}-{subject}"))?;
-            Some(format!("{old}{}", variant.trim_end_matches('3')))
-        });
-        iter::once(name).chain(old)
-    }
-
     /// The cases whose names start with `prefix`, or all of them.
     pub(crate) fn select(prefix: &str) -> Result<Vec<Self>, String> {
-        let cases: Vec<_> = Self::all()
-            .filter(|case| prefix == "all" || case.names().any(|name| name.starts_with(prefix)))
-            .collect();
+        let cases: Vec<_> =
+            Self::all().filter(|case| prefix == "all" || case.to_string().starts_with(prefix)).collect();
         if cases.is_empty() {
             let names: Vec<_> = OPERATIONS.iter().map(|operation| operation.name).collect();
             return Err(format!("unknown operation {prefix:?}; known are all, {}", names.join(", ")));

@@ -59,7 +59,7 @@ impl FromStr for Schedule {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut steps = text.split(',');
         let name = steps.next().unwrap_or_default();
-        let case = Case::all().find(|case| case.names().any(|it| it == name));
+        let case = Case::all().find(|case| case.to_string() == name);
         let mut schedule = Self::new(case.ok_or_else(|| format!("unknown operation {name:?}"))?);
         for step in steps {
             schedule.parse_step(step).ok_or_else(|| {
@@ -97,15 +97,6 @@ impl fmt::Display for Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_names_of_the_last_release_are_accepted() {
-        for (old, new) in
-            [("replace+leases+witness", "replace-3of3+leases+witness3"), ("move-of-two", "move-1of2")]
-        {
-            assert_eq!(old.parse::<Schedule>().unwrap().to_string(), new);
-        }
-    }
 
     #[test]
     fn a_schedule_is_printed_as_it_is_parsed() {

@@ -76,7 +76,7 @@ pub fn kills_lose_nothing<S: Storage>(
     act_as_writer(&open);
     let directory = new_directory()?;
     let mut before = 0;
-    for cycle in 0..search::length("PAXOS_KILL_CYCLES", KILLS) {
+    for cycle in 0..search::length(KILLS) {
         let mut command = writer(Command::new(this_program()?), arguments, directory.path(), None);
         let mut child =
             command.spawn().map_err(|error| Failure(format!("cannot start the writer: {error}")))?;

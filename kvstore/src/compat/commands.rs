@@ -1,3 +1,0 @@
-//! `kvstore::commands`, which is now part of [`kvstore_engine`].
-
-pub use kvstore_engine::{Command, Flags, Keys, Names};
