@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use paxos::{NodeId, Read, Slot};
+use paxos::{NodeId, Read, Slot, node::Condition};
 use paxos_server::{GROUP, admin::Action};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -90,8 +90,12 @@ async fn unify(cluster: &Cluster, donor: u64, adopts_from: Instant) -> Result<u3
     for node in &members {
         serving.extend(flaws(cluster, *node, 0).await.map(|flaws| (*node, flaws)));
     }
-    let (&donor, &kept) =
-        serving.get_key_value(&donor).or_else(|| serving.first_key_value()).ok_or("no replica serves")?;
+    let Some((&donor, &kept)) = serving.get_key_value(&donor).or_else(|| serving.first_key_value()) else {
+        if Instant::now() >= adopts_from {
+            end_dispute(cluster, &members, donor).await;
+        }
+        return Err("no replica serves".into());
+    };
     let others: Vec<_> = members.into_iter().filter(|node| serving.get(node) != Some(&kept)).collect();
     if others.is_empty() {
         return Ok(kept);
@@ -102,6 +106,19 @@ async fn unify(cluster: &Cluster, donor: u64, adopts_from: Instant) -> Result<u3
         adopt(cluster, node, donor).await;
     }
     Err(format!("the replicas that serve have the flaws {serving:?}"))
+}
+
+/// Disputed replicas answer no query, so the operator chooses among them unseen.
+async fn end_dispute(cluster: &Cluster, members: &[u64], preferred: u64) {
+    let is_disputed = |node: &u64| {
+        let groups = cluster.processes.running(*node).map(|it| it.groups()).unwrap_or_default();
+        groups.iter().any(|group| group.condition() == Condition::Disputed)
+    };
+    let Some(donor) = [preferred].iter().chain(members).copied().find(is_disputed) else { return };
+    for &node in members.iter().filter(|node| **node != donor) {
+        adopt(cluster, node, donor).await;
+    }
+    pause(0..2_000).await;
 }
 
 /// Flips these bits of a replica's flaws, and returns the result.

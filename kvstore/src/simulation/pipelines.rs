@@ -17,6 +17,7 @@ use super::{
 };
 
 const ROUND_TRIP: Duration = Duration::from_millis(70);
+const ATTEMPTS: usize = 5;
 
 /// Three nodes that have measured the round trip, and the leader among them.
 async fn distant_cluster() -> (Cluster, u64) {
@@ -49,6 +50,13 @@ async fn exchange(client: &mut End, commands: &str, expected: &str) -> u128 {
     began.elapsed().as_millis() / ROUND_TRIP.as_millis()
 }
 
+/// The median. One read in eight is cut short at a random length, which can add windows.
+fn usual(trips: &[u128]) -> Option<u128> {
+    let mut sorted = trips.to_vec();
+    sorted.sort_unstable();
+    sorted.get(trips.len() / 2).copied()
+}
+
 fn bulk(number: usize) -> String {
     format!("${}\r\n{number}\r\n", number.to_string().len())
 }
@@ -74,13 +82,17 @@ async fn ten_thousand_writes_take_two_round_trips_and_as_many_reads_take_one() {
 #[ignore = "slow"]
 async fn five_thousand_reads_between_writes_take_one_round_trip() {
     let (cluster, leader) = distant_cluster().await;
-    let mut commands = String::new();
-    let mut replies = String::new();
-    for number in 1..=5_000 {
-        write!(commands, "INCR key\r\nGET key\r\n").unwrap();
-        write!(replies, ":{number}\r\n{}", bulk(number)).unwrap();
+    let mut trips = Vec::new();
+    for attempt in 0..ATTEMPTS {
+        let mut commands = String::new();
+        let mut replies = String::new();
+        for number in (1..=5_000).map(|number| 5_000 * attempt + number) {
+            write!(commands, "INCR key\r\nGET key\r\n").unwrap();
+            write!(replies, ":{number}\r\n{}", bulk(number)).unwrap();
+        }
+        trips.push(exchange(&mut connect(&cluster, leader), &commands, &replies).await);
     }
-    assert_eq!(exchange(&mut connect(&cluster, leader), &commands, &replies).await, 1);
+    assert_eq!(usual(&trips), Some(1), "{trips:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,7 +100,11 @@ async fn writes_that_may_return_large_values_are_committed_in_small_batches() {
     let (cluster, leader) = distant_cluster().await;
     let commands = "GETSET key 0\r\n".repeat(2_500);
     let replies = bulk(0).repeat(2_500);
-    assert_eq!(exchange(&mut connect(&cluster, leader), &commands, &replies).await, 3);
+    let mut trips = Vec::new();
+    for _ in 0..ATTEMPTS {
+        trips.push(exchange(&mut connect(&cluster, leader), &commands, &replies).await);
+    }
+    assert_eq!(usual(&trips), Some(3), "{trips:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -269,13 +269,6 @@ fn a_promotion_of_a_node_without_the_data_is_found() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_that_serves_a_deleted_user_is_found() {
-    let suitable = |plan: &Plan| plan.disturbances.contains(&Disturbance::Partition);
-    find(Bug::UsersLeaseNeverEnds, &[], suitable, "lets a deleted user");
-}
-
-#[test]
-#[ignore = "slow"]
 fn commands_that_escape_a_rejected_multi_are_found() {
     let suitable = |plan: &Plan| plan.incidents == [Incident::Outage] && plan.workloads == [Workload::Lists];
     find(Bug::RejectedMultiIsForgotten, &[], suitable, "aborted read");

@@ -29,7 +29,7 @@ use crate::{
 
 const WITNESS: &str = "witness";
 /// Files without data, in the data directory or the log's, which still show that a node has run.
-const TRACES: [&str; 9] = [
+const TRACES: [&str; 11] = [
     "identity",
     "last-commit",
     "reserve",
@@ -39,6 +39,8 @@ const TRACES: [&str; 9] = [
     "copied",
     "leveldb/LOCK",
     "maintenance.json",
+    "peer-tls",
+    "last-password",
 ];
 
 /// A data directory that belongs to this process.
