@@ -13,7 +13,6 @@ fn a_group_serves_after_a_restart_while_most_nodes_are_up_but_the_first_group_ha
     let is_in_group = |key: &String| Shards::new(GROUPS as u16).group_of(key.as_bytes()) == group;
     let key = (0..1_000).map(|key| key.to_string()).find(is_in_group).unwrap();
     let survivors = &voters[1..];
-    assert_eq!(connect(&cluster, 1).say("CONFIG SET requirepass secret"), "+OK");
     let first_voters = eventually("the first group has five voters", || {
         let status = cluster.status(1).unwrap();
         let members = status["groups"][0]["members"].as_array().unwrap().iter();
@@ -21,6 +20,7 @@ fn a_group_serves_after_a_restart_while_most_nodes_are_up_but_the_first_group_ha
         let voters: Vec<_> = voters.map(|member| member["id"].as_u64().unwrap() as usize).collect();
         if voters.len() == 5 { Ok(voters) } else { Err(status) }
     });
+    assert_eq!(connect(&cluster, 1).say("CONFIG SET requirepass secret"), "+OK");
     let stopped = first_voters.into_iter().filter(|node| !survivors.contains(node));
     stopped.take(3).for_each(|node| cluster.kill(node));
     for node in survivors {
