@@ -29,7 +29,7 @@ use crate::embedding::{address, alone, start};
 
 async fn connect(peer: &str, group: u32) -> Handle<Counter> {
     let config = ClientConfig::new(ClusterId::from_name("application"), GroupId(group), [peer]);
-    client::connect(config).await.unwrap()
+    client::connect(config.with_password("secret")).await.unwrap()
 }
 
 #[tokio::test]

@@ -117,8 +117,8 @@ async fn a_remote_handle_never_carries_its_session_into_a_restored_cluster() {
     let peer = address();
     let server = || Server::in_memory("counter", Counter::default());
     let backup = directory.path().join("backup");
-    let connect =
-        || client::connect::<Counter>(ClientConfig::new(ClusterId::from_name("counter"), GROUP, [&peer]));
+    let remote = ClientConfig::new(ClusterId::from_name("counter"), GROUP, [&peer]).with_password("secret");
+    let connect = || client::connect::<Counter>(remote.clone());
     let node = start(server(), alone(&directory.path().join("old"), &peer)).await;
     node.admin().backup(&backup).await.unwrap();
     let old = connect().await.unwrap();
