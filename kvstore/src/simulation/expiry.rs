@@ -14,7 +14,7 @@ use kvstore_resp::Value;
 use paxos_server::admin::Action;
 use tokio::time::{Instant, advance, sleep};
 
-use super::{cluster::Cluster, machine::START, supervisor::Stop, world::pause};
+use super::{cluster::Cluster, machine::START, plan::ClockEvent, supervisor::Stop, world::pause};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_hours(1);
@@ -24,28 +24,6 @@ const MAX_LATENESS: Duration = SECOND;
 const PRECISION: Duration = Duration::from_millis(50);
 /// How long a step is pending, and how long the nodes take to agree on it.
 const GRACE_PERIOD: Duration = Duration::from_secs(62);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ClockEvent {
-    /// All nodes stop, and start later.
-    Outage,
-    /// Most do.
-    LostMajority,
-    /// Some processes are paused. A sleep that the system counts looks the same.
-    Pause,
-    /// All are, with their timers and queues.
-    PauseOfAll,
-    /// Some machines sleep, and their monotonic clocks stand still.
-    Suspension,
-    /// All wall clocks jump, after late NTP or such a sleep of all machines.
-    Correction,
-    /// Likewise, and all nodes restart before the step.
-    CorrectionAndRestart,
-    /// Likewise by so much that the step needs an operator.
-    LongSleep,
-    /// One node is down, and the clocks of another run fast.
-    Slewing,
-}
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use paxos::GroupId;
 
-use super::{expiry::ClockEvent, feature::Feature};
+use super::feature::Feature;
 
 /// How long faults are injected. An incident that has begun is completed.
 pub(super) const FAULTS_FOR: Duration = Duration::from_secs(10);
@@ -21,6 +21,29 @@ pub(super) enum Disturbance {
     WrongClock,
     ResetConnections,
     LeaderTransfer,
+}
+
+/// What happens to the machines while their TTLs are compared with those of Redis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClockEvent {
+    /// All nodes stop, and start later.
+    Outage,
+    /// Most do.
+    LostMajority,
+    /// Some processes are paused. A sleep that the system counts looks the same.
+    Pause,
+    /// All are, with their timers and queues.
+    PauseOfAll,
+    /// Some machines sleep, and their monotonic clocks stand still.
+    Suspension,
+    /// All wall clocks jump, after late NTP or such a sleep of all machines.
+    Correction,
+    /// Likewise, and all nodes restart before the step.
+    CorrectionAndRestart,
+    /// Likewise by so much that the step needs an operator.
+    LongSleep,
+    /// One node is down, and the clocks of another run fast.
+    Slewing,
 }
 
 /// Faults and operations that involve an operator. Two may happen at a time.

@@ -5,12 +5,11 @@ use std::cmp::Reverse;
 use kvstore_testkit::search;
 
 use super::{
-    expiry::ClockEvent,
     feature::{
         ALL,
         Feature::{self, *},
     },
-    plan::{Disturbance, Incident, Plan, Workload},
+    plan::{ClockEvent, Disturbance, Incident, Plan, Workload},
     run::run,
     world::Record,
 };
