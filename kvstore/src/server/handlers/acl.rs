@@ -11,7 +11,7 @@ use crate::{
     resp::{Args, excerpt, is, number, write},
     server::context::{ALWAYS, Context, HandlerResult, Row, run_async},
     services::{
-        acl::{ALL_KEYS, Selector, User, categories},
+        acl::{Selector, User, categories},
         catalog::Subcommand,
     },
 };
@@ -110,7 +110,7 @@ fn dry_run(cx: &mut Context<'_>) -> HandlerResult {
         // Redis checks the options of `SORT` only when it executes the command.
         Ok(()) | Err(Denied::SortOption(_)) => return cx.ok(),
         Err(Denied::Command) => format!("run the '{full_name}' command"),
-        Err(ALL_KEYS) => "read all keys".into(),
+        Err(Denied::AllKeys) => "read all keys".into(),
         Err(Denied::Key(position)) => format!("access the '{}' key", excerpt(command.get(position))),
         Err(Denied::Channel(position)) => format!("access the '{}' channel", excerpt(command.get(position))),
     };

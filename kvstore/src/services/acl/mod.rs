@@ -12,6 +12,6 @@ mod user;
 pub(crate) use self::{
     access::{Access, Provisional},
     password::{hexadecimal_hash, may_contain_password},
-    selector::{ALL_KEYS, Selector},
+    selector::Selector,
     user::{DEFAULT_USER, User, join_selectors},
 };

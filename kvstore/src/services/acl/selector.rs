@@ -15,8 +15,6 @@ use crate::{
 
 pub(crate) const SYNTAX_ERROR: &str = "Syntax error";
 pub(crate) const UNKNOWN_NAME: &str = "Unknown command or category name in ACL";
-/// A command names no key but may return any, and the user cannot read all.
-pub(crate) const ALL_KEYS: Denied = Denied::Key(0);
 const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \
     not have any effect. Try 'resetkeys' to start with an empty list of patterns";
 const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid \
@@ -191,7 +189,7 @@ impl Selector {
             return Err(Denied::Command);
         }
         if exports_keys(spec, args) && !self.patterns.allows_all_keys(Permission::READ) {
-            return Err(ALL_KEYS);
+            return Err(Denied::AllKeys);
         }
         let command = spec.resolved(args);
         let call = acl::call(&command, args);

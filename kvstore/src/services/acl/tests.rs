@@ -1,7 +1,7 @@
 use kvstore_engine::acl::Denied;
 
 use super::{
-    selector::{ALL_KEYS, SYNTAX_ERROR, UNKNOWN_NAME},
+    selector::{SYNTAX_ERROR, UNKNOWN_NAME},
     user::*,
 };
 use crate::{resp::Parser, server::catalog};
@@ -156,7 +156,7 @@ fn mistyped_rules_are_rejected() {
 fn our_commands_that_return_any_key_need_the_right_to_read_all() {
     for line in ["KV.BACKUP BEGIN", "KV.BACKUP NEXT", "KV.MEMBER DIFF", "KV.SKIP", "KV.SLOTS"] {
         for rules in ["~shop:* +@all", "%W~* +@all", "~shop:* +@all (%R~* +get)"] {
-            assert_eq!(denied(&user(rules), line), Some(ALL_KEYS), "{rules}: {line}");
+            assert_eq!(denied(&user(rules), line), Some(Denied::AllKeys), "{rules}: {line}");
         }
         assert_eq!(denied(&user("%R~* +@admin"), line), None, "{line}");
     }

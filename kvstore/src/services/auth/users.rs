@@ -23,7 +23,7 @@ use crate::{
     net::Secret,
     resp::Args,
     services::{
-        acl::{ALL_KEYS, Access, DEFAULT_USER, Provisional, User},
+        acl::{Access, DEFAULT_USER, Provisional, User},
         catalog::{Catalog, CommandSpec, Traits},
         clients::Session,
     },
@@ -415,7 +415,7 @@ impl Users {
                 let error = format!("User {name} has no permissions to run the '{command}' command");
                 ("command", command.as_bytes(), RequestError::NoPermission(error))
             }
-            ALL_KEYS => {
+            Denied::AllKeys => {
                 let error = format!("User {name} may not read all keys (%R~*), which '{command}' requires");
                 ("key", &b"*"[..], RequestError::NoPermission(error))
             }

@@ -15,6 +15,8 @@ use super::{
 pub enum Denied {
     /// The command or subcommand.
     Command,
+    /// The command names no key but may return any, and the user cannot read all.
+    AllKeys,
     /// The key at this argument position.
     Key(usize),
     /// The channel at this argument position.
@@ -30,7 +32,7 @@ impl Denied {
             Self::Command => {
                 format!("{prefix} User {user} has no permissions to run the '{command}' command")
             }
-            Self::Key(_) => format!("{prefix} No permissions to access a key"),
+            Self::AllKeys | Self::Key(_) => format!("{prefix} No permissions to access a key"),
             Self::Channel(_) => format!("{prefix} No permissions to access a channel"),
             Self::SortOption(option) => {
                 format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
