@@ -1,20 +1,7 @@
-//! The cause of a failed request, and its code in the text of an error.
-//!
-//! The variants `Unavailable`, `Rejected`, `Stopped`, `Failed` and `Unreachable` have only a `String`, and programs match
-//! them. So the cause travels at the end of that string. Only this module writes and reads it, and `Display` omits it.
-//!
-//! ```text
-//! string = text [" [paxos:" name "]"]
-//! ```
-//!
-//! Only the last code counts. Text that may quote a client must pass through [`write()`], which appends a neutral code if
-//! the text ends in an imitation.
+//! The cause of a failed request.
 
-use alloc::string::String;
-
-const OPEN: &str = " [paxos:";
-const CLOSE: &str = "]";
-const NEUTRAL: &str = "none";
+use alloc::{boxed::Box, format, string::String};
+use core::{fmt, ops::Deref};
 
 /// Why a service is unavailable; see `service::Error::unavailable_cause`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -48,17 +35,19 @@ pub enum UnavailableCause {
     Other,
 }
 
-/// What the string of an error says to a program.
+/// What a [`Reason`] says to a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Code {
+pub(crate) enum Code {
     /// The request may succeed later, or on another node.
     Unavailable(UnavailableCause),
     /// A query has failed through a fault of the service.
     Internal,
+    /// The idempotency key of a command names another one.
+    KeyReused,
 }
 
 /// Nodes send these names to remote clients, so never change one.
-const NAMES: [(Code, &str); 14] = [
+const NAMES: [(Code, &str); 15] = [
     (Code::Unavailable(UnavailableCause::Overloaded), "overloaded"),
     (Code::Unavailable(UnavailableCause::NoLeader), "no-leader"),
     (Code::Unavailable(UnavailableCause::TimedOut), "timed-out"),
@@ -73,46 +62,91 @@ const NAMES: [(Code, &str); 14] = [
     (Code::Unavailable(UnavailableCause::TooManyKeys), "too-many-keys"),
     (Code::Unavailable(UnavailableCause::Other), "other"),
     (Code::Internal, "internal"),
+    (Code::KeyReused, "key-reused"),
 ];
 
-impl Code {
-    /// Its name in a string, and on the network.
-    pub fn name(self) -> &'static str {
-        NAMES.iter().find(|(code, _)| *code == self).map_or(NEUTRAL, |(_, name)| name)
+/// Why a request failed: a text for people, and possibly a cause for programs.
+///
+/// It displays as its text, and dereferences to it. A reason that is converted from a string has no cause, whatever the string
+/// says. To send one over a protocol of your own, send its [`code`](Self::code) as well:
+///
+/// ```
+/// use paxos::{Reason, service::UnavailableCause};
+///
+/// let sent = Reason::unavailable(UnavailableCause::Standby, "it awaits an upgrade");
+/// assert_eq!(Reason::from_code(sent.code(), sent.to_string()), sent);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reason {
+    pub(crate) cause: Option<Code>,
+    /// With a `String`, the result of every proposal would be larger.
+    text: Box<str>,
+}
+
+impl Reason {
+    pub(crate) fn new(cause: Option<Code>, text: impl Into<String>) -> Self {
+        Self { cause, text: text.into().into() }
     }
 
-    /// `None` for a name that this release does not know.
-    pub fn named(name: &str) -> Option<Self> {
-        NAMES.iter().find(|(_, known)| *known == name).map(|(code, _)| *code)
+    /// The request may succeed later, or on another node.
+    pub fn unavailable(cause: UnavailableCause, text: impl Into<String>) -> Self {
+        Self::new(Some(Code::Unavailable(cause)), text)
+    }
+
+    /// The reason with this [`code`](Self::code) and text. It has no cause if this release does not know the code.
+    pub fn from_code(code: Option<&str>, text: impl Into<String>) -> Self {
+        let known = NAMES.iter().find(|(_, name)| Some(*name) == code);
+        Self::new(known.map(|(cause, _)| *cause), text)
+    }
+
+    /// The name of the cause, such as `no-leader`. It is the same in every release.
+    pub fn code(&self) -> Option<&'static str> {
+        NAMES.iter().find(|(cause, _)| Some(*cause) == self.cause).map(|(_, name)| *name)
+    }
+
+    /// The cause, if it is one of an [unavailability](Self::unavailable).
+    pub const fn unavailable_cause(&self) -> Option<UnavailableCause> {
+        match self.cause {
+            Some(Code::Unavailable(cause)) => Some(cause),
+            Some(Code::Internal | Code::KeyReused) | None => None,
+        }
+    }
+
+    /// Puts `context` and a colon in front of the text, and keeps the cause.
+    #[must_use]
+    pub fn context(self, context: impl fmt::Display) -> Self {
+        Self::new(self.cause, format!("{context}: {self}"))
     }
 }
 
-/// The string from which [`read`] returns exactly `code` and `text`. Without a code, that is usually `text` itself.
-pub fn write(code: Option<Code>, text: impl Into<String>) -> String {
-    let text = text.into();
-    if code.is_none() && split(&text).is_none() {
-        return text;
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.text.fmt(f)
     }
-    text + OPEN + code.map_or(NEUTRAL, Code::name) + CLOSE
 }
 
-/// [`write()`] for the cause of an unavailability.
-pub fn unavailable(cause: UnavailableCause, text: impl Into<String>) -> String {
-    write(Some(Code::Unavailable(cause)), text)
+impl Deref for Reason {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
 }
 
-/// The code and the text of an error's string.
-pub fn read(string: &str) -> (Option<Code>, &str) {
-    split(string).unwrap_or((None, string))
+impl From<String> for Reason {
+    fn from(text: String) -> Self {
+        Self::new(None, text)
+    }
 }
 
-/// The string of an error without its code.
-pub fn text(string: &str) -> &str {
-    read(string).1
+impl From<&str> for Reason {
+    fn from(text: &str) -> Self {
+        Self::new(None, text)
+    }
 }
 
-fn split(string: &str) -> Option<(Option<Code>, &str)> {
-    let (text, name) = string.strip_suffix(CLOSE)?.rsplit_once(OPEN)?;
-    let code = Code::named(name);
-    (code.is_some() || name == NEUTRAL).then_some((code, text))
+impl From<Reason> for String {
+    fn from(reason: Reason) -> Self {
+        reason.text.into()
+    }
 }

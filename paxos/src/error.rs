@@ -4,7 +4,7 @@ use alloc::string::String;
 use core::time::Duration;
 
 use crate::{
-    cause::{self, Code, UnavailableCause},
+    cause::Reason,
     core::TransferRejection,
     types::{ChangeRejection, NodeId},
 };
@@ -13,8 +13,6 @@ use crate::{
 ///
 /// Every proposal completes exactly once: with its reply, with an error that guarantees that it was not
 /// applied, or with [`ProposeError::Unknown`]. Only typed services return [`ReplyLost`](Self::ReplyLost).
-///
-/// A string may end in a code for `service::Error`, which `Display` omits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
@@ -30,6 +28,10 @@ pub enum ProposeError {
         /// How long to wait before retrying.
         retry_after: Duration,
     },
+    /// Not executed: the command needs a version of its service that may be about to become active. Retry it on the same
+    /// node; later commands need not wait for it. A `Group` never returns this.
+    #[error("the command needs a version of the service that is not active yet")]
+    Deferred,
     /// Not executed: the command exceeds the configured size limit.
     #[error("the command has {bytes} bytes, but the limit is {max}")]
     TooLarge {
@@ -45,15 +47,15 @@ pub enum ProposeError {
     #[error("this node is leaving or has left the group; use another node")]
     Leaving,
     /// Not executed: the node is stopping or has halted, or its replica cannot serve now.
-    #[error("the node has stopped: {}", cause::text(.0))]
-    Stopped(String),
+    #[error("the node has stopped: {0}")]
+    Stopped(Reason),
     /// Not executed: the node rejected a remote client's command, for example because it cannot decode it.
     /// Retrying does not help.
     #[error("invalid command: {0}")]
     Invalid(String),
     /// Not executed: a remote client could not send the command to any node.
-    #[error("no node is reachable: {}", cause::text(.0))]
-    Unreachable(String),
+    #[error("no node is reachable: {0}")]
+    Unreachable(Reason),
     /// Not executed: the command was chosen, but an operator has skipped it
     /// (`paxos/book/library/service.md#poison-commands`). Proposing it again would probably halt the group.
     #[error("an operator skipped the command, because the state machine could not apply it")]
@@ -74,8 +76,6 @@ impl ProposeError {
 }
 
 /// Why a read failed.
-///
-/// A string may end in a code for `service::Error`, which `Display` omits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
@@ -91,20 +91,22 @@ pub enum ReadError {
         /// How long to wait before retrying.
         retry_after: Duration,
     },
-    /// The deadline passed before a quorum confirmed the read index, before this node applied it, or while the query
-    /// waited for others.
+    /// The deadline passed before a quorum confirmed the read index, or before this node applied it.
     #[error("the read was not confirmed before its deadline")]
     Expired,
+    /// The deadline passed while the query waited for others.
+    #[error("other queries have occupied this replica's readers until the deadline")]
+    ReadersBusy,
     /// This node has left the group and serves only [`Stale`](crate::node::Read::Stale) reads. Retry on
     /// another member.
     #[error("this node has left the group; use another one")]
     Left,
     /// The query returned an error or panicked. The state is unchanged.
-    #[error("the state machine could not answer: {}", cause::text(.0))]
-    Failed(String),
+    #[error("the state machine could not answer: {0}")]
+    Failed(Reason),
     /// The node is stopping or has halted, or its replica cannot serve now.
-    #[error("the node has stopped: {}", cause::text(.0))]
-    Stopped(String),
+    #[error("the node has stopped: {0}")]
+    Stopped(Reason),
     /// A remote client's query, or the answer to it, exceeds the node's limit.
     #[error("the query or its answer has {bytes} bytes, but the limit is {max}")]
     TooLarge {
@@ -114,26 +116,8 @@ pub enum ReadError {
         max: usize,
     },
     /// A remote client could not reach any node.
-    #[error("no node is reachable: {}", cause::text(.0))]
-    Unreachable(String),
-}
-
-impl ReadError {
-    /// [`Expired`](Self::Expired) has no string for a code, so `Group::query_with_cause` returns this in its place.
-    #[doc(hidden)]
-    pub fn readers_busy() -> Self {
-        let why = "other queries have occupied this replica's readers until the deadline";
-        Self::Stopped(cause::unavailable(UnavailableCause::ReadersBusy, why))
-    }
-
-    /// Turns [`readers_busy`](Self::readers_busy) into the variant that is documented for it.
-    #[doc(hidden)]
-    #[must_use]
-    #[cold]
-    pub fn expired_if_busy(self) -> Self {
-        let busy = Some(Code::Unavailable(UnavailableCause::ReadersBusy));
-        if matches!(&self, Self::Stopped(why) if cause::read(why).0 == busy) { Self::Expired } else { self }
-    }
+    #[error("no node is reachable: {0}")]
+    Unreachable(Reason),
 }
 
 /// Why a leadership transfer failed.

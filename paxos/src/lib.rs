@@ -105,8 +105,7 @@ extern crate std;
 pub mod address_book;
 #[cfg(feature = "runtime")]
 pub mod alarm;
-#[doc(hidden)]
-pub mod cause;
+mod cause;
 #[cfg(feature = "runtime")]
 mod cluster;
 pub mod core;
@@ -163,6 +162,7 @@ pub mod wire;
 #[cfg(feature = "runtime")]
 pub use self::node::{Group, Node, NodeError, Read};
 pub use self::{
+    cause::Reason,
     error::*,
     snapshot::{MalformedHeader, Origins, SnapshotHeader},
     types::*,

@@ -48,7 +48,7 @@ pub enum ReplayError {
     Snapshot(#[from] SnapshotError),
     /// The machine rejected the snapshot or a command.
     #[error(transparent)]
-    Machine(MachineError),
+    Machine(#[from] MachineError),
     /// The machine has panicked, or has failed where the node's did too. To get the state before that, remove the
     /// slot and all later ones from the [index](RecoveredGroup::index), and replay into another machine.
     #[error("the state machine fails at slot {slot}: {why}")]
@@ -64,12 +64,6 @@ pub enum ReplayError {
         /// The last trimmed slot.
         trimmed: Slot,
     },
-}
-
-impl From<MachineError> for ReplayError {
-    fn from(error: MachineError) -> Self {
-        Self::Machine(error.unmarked())
-    }
 }
 
 /// Replays a group's stored state into `machine`, which must not have applied anything. `recovered` is the

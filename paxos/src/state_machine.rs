@@ -8,7 +8,6 @@ mod forward;
 mod interface;
 #[doc(hidden)]
 pub mod interpreter;
-mod marker;
 mod persistent;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub(crate) mod row_digests;
@@ -25,5 +24,5 @@ pub use self::{
 #[cfg(feature = "runtime")]
 pub(crate) use self::{
     comparison::{Contents, Visit},
-    marker::FaultKind,
+    error::FaultKind,
 };

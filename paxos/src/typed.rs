@@ -362,8 +362,9 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let restored = frozen::read_state(from)
-            .map_err(|error| MachineError(format!("the snapshot is not a state of this service: {error}")))?;
+        let restored = frozen::read_state(from).map_err(|error| {
+            MachineError::new(format!("the snapshot is not a state of this service: {error}"))
+        })?;
         self.before_change();
         let replaced = std::mem::replace(&mut self.state, restored);
         // Commands wait for the restore, and freeing a large state takes long. Without a thread, it is freed here.

@@ -71,7 +71,7 @@ impl<R> From<Fault> for Error<R> {
 impl From<Fault> for MachineError {
     fn from(Fault { kind, why }: Fault) -> Self {
         match kind {
-            Kind::Refused | Kind::Undecodable => Self(why),
+            Kind::Refused | Kind::Undecodable => Self::new(why),
             Kind::Temporary | Kind::Revoked => Self::unavailable(why),
             Kind::Damage => Self::damaged(why),
         }
@@ -81,7 +81,7 @@ impl From<Fault> for MachineError {
 impl From<Fault> for QueryError {
     fn from(Fault { kind, why }: Fault) -> Self {
         match kind {
-            Kind::Refused => Self(why),
+            Kind::Refused => Self::new(why),
             Kind::Undecodable => Self::internal(why),
             Kind::Temporary | Kind::Revoked => Self::unavailable(why),
             Kind::Damage => Self::damaged(why),

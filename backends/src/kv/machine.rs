@@ -215,7 +215,7 @@ impl<S: KvService> StateMachine for KvMachine<S> {
             Err(error) if error.raw_os_error().is_some() && !paxos::directory::is_media_error(&error) => {
                 MachineError::unavailable(error.to_string())
             }
-            Err(error) => MachineError(error.to_string()),
+            Err(error) => MachineError::new(error.to_string()),
         })
     }
 

@@ -52,7 +52,7 @@ impl Contents for Rows {
         self.view
             .and_then(|view| view.scan(&AtomicBool::new(false), scan))
             .inspect_err(|error| self.readers.note_damage(error))
-            .map_err(|error| MachineError(error.to_string()))
+            .map_err(|error| MachineError::new(error.to_string()))
     }
 }
 

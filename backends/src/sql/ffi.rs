@@ -45,6 +45,8 @@ pub(super) struct Hooks {
     pub(super) random: Option<Random>,
     /// The first rule that a statement broke.
     pub(super) violation: Option<&'static str>,
+    /// Whether a `violation` has been a reading of the clock without `now_ms`.
+    pub(super) has_lacked_time: bool,
     pub(super) digest: u64,
     /// The size of the WAL after the last commit.
     pub(super) wal_pages: u64,
@@ -62,8 +64,9 @@ impl Hooks {
     }
 
     fn read_clock(&mut self) -> Option<i64> {
-        if self.now_ms.is_none() {
-            self.violation.get_or_insert(
+        if self.now_ms.is_none() && self.violation.is_none() {
+            self.has_lacked_time = true;
+            self.violation = Some(
                 "the current time differs between replicas; put it in the command and call `Transaction::set_time`",
             );
         }

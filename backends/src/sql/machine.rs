@@ -30,7 +30,7 @@ use super::{
     files::{self, Needed},
     findings::Progress,
     fingerprint, integrity,
-    migration::Migration,
+    migration::{Migration, Rollback},
     readers::{Readers, View},
     replies,
     scans::Scan,
@@ -173,9 +173,8 @@ impl<S: SqlService> SqlMachine<S> {
         watch: &Watch<'_>,
     ) -> Result<Bytes, MachineError> {
         let writer = self.writer.as_mut().ok_or_else(closed)?;
-        let failure = |error| {
-            MachineError(format!("slot {}: {}", command.slot, write_failure(&self.readers, watch, error).0))
-        };
+        let failure =
+            |error| write_failure(&self.readers, watch, error).context(format_args!("slot {}", command.slot));
         if Version::is_command(&command.payload) {
             version.apply(command, writer.digest());
             return Ok(Bytes::new());
@@ -195,7 +194,9 @@ impl<S: SqlService> SqlMachine<S> {
                 version.interpreter.awaits_migration = writer.lacks_migration::<S>().map_err(failure)?;
             }
             self.epoch += 1;
-            return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
+            let Err(Rollback { obstacle, error }) = outcome else { return Ok(Bytes::new()) };
+            lock(&self.readers.findings.obstacles).insert(command.id.node, obstacle);
+            return Ok(format!("{error}.").into());
         }
         let timer = |writer: &mut Writer| writer.timer::<S>(watch).map_err(failure);
         self.dispatcher.apply_to(writer, command, timer, |writer, command| {
@@ -576,7 +577,7 @@ fn write_failure(readers: &Readers, watch: &Watch<'_>, error: sqlx::Error) -> Ma
 fn failure(readers: &Readers, error: sqlx::Error) -> MachineError {
     let error = with_path(&readers.path, error);
     readers.mismatch().map_or_else(
-        || MachineError(error.to_string()),
+        || MachineError::new(error.to_string()),
         |mismatch| MachineError::damaged(format!("{error}; {mismatch}")),
     )
 }

@@ -12,6 +12,7 @@ use super::{
     Error, SqlService, Transaction,
     behavior::Behavior,
     digest::{self, Table},
+    findings::Obstacle,
     orphans::Orphans,
     policy::Caller,
     random::Random,
@@ -27,8 +28,6 @@ const TIMED_PREFIX: &[u8] = b"\x82\xf0\x5b";
 /// Likewise for a seed that one of the other forms follows. Releases up to 0.2.4 halt at it.
 const SEEDED_PREFIX: &[u8] = b"\x82\xf1\x5b";
 const SEED_BYTES: usize = 32;
-/// Part of the error of a statement that breaks a rule.
-pub(super) const REFUSED: &str = " is refused: ";
 
 /// Why [`Database::migrate`](super::Database::migrate) did not reach the latest schema. Earlier migrations
 /// remain applied.
@@ -49,6 +48,18 @@ pub enum MigrationError {
     /// This node cannot propose the migration.
     #[error("cannot propose a migration: {0}")]
     Propose(#[from] ProposeError),
+}
+
+/// Why a migration was rolled back.
+pub(super) struct Rollback {
+    pub(super) obstacle: Obstacle,
+    pub(super) error: Error<String>,
+}
+
+impl From<sqlx::Error> for Rollback {
+    fn from(error: sqlx::Error) -> Self {
+        Self { obstacle: Obstacle::Other, error: error.into() }
+    }
 }
 
 pub(super) struct Migration {
@@ -96,7 +107,7 @@ impl Migration {
         &self,
         transaction: &mut Transaction,
         has_imported_orphans: bool,
-    ) -> sqlx::Result<Result<(), Error<String>>> {
+    ) -> sqlx::Result<Result<(), Rollback>> {
         let Self { version, script, unix_ms, .. } = self;
         let connection = transaction.connection.sqlx();
         let known = sqlx::query_as(
@@ -139,9 +150,9 @@ impl Migration {
             None => None,
         };
         if let Some(table) = violated {
-            return Err(sqlx::Error::InvalidArgument(format!(
-                "FOREIGN KEY constraint failed in table {table}"
-            )));
+            let error =
+                Error::Sql { code: None, message: format!("FOREIGN KEY constraint failed in table {table}") };
+            return Ok(Err(Rollback { obstacle: Obstacle::Orphans, error }));
         }
         let triggers: String = digest::tables(connection).await?.iter().map(Table::create_triggers).collect();
         sqlx::raw_sql(AssertSqlSafe(triggers)).execute(&mut *connection).await?;
@@ -153,11 +164,12 @@ impl Migration {
         Ok(Ok(()))
     }
 
-    async fn run_script(&self, transaction: &mut Transaction) -> sqlx::Result<Result<(), Error<String>>> {
+    async fn run_script(&self, transaction: &mut Transaction) -> sqlx::Result<Result<(), Rollback>> {
         let is_lenient = self.seed.is_some();
         transaction.enter(if is_lenient { Caller::Migration } else { Caller::StrictMigration })?;
         transaction.connection.hooks().now_ms = self.unix_ms;
         transaction.connection.hooks().random = self.seed.clone().map(Random::new);
+        transaction.connection.hooks().has_lacked_time = false;
         let mut failure = None;
         for statement in script::statements(&self.script).filter(|it| !is_lenient || !it.is_redundant()) {
             if let Err(error) = sqlx::raw_sql(AssertSqlSafe(statement.sql)).execute(&mut *transaction).await {
@@ -169,15 +181,24 @@ impl Migration {
         if is_lenient {
             clean_up(transaction.connection.sqlx()).await?;
         }
-        let Some((statement, error)) = failure else { return Ok(verdict.map_or(Ok(()), Err)) };
+        let Some((statement, error)) = failure else {
+            return Ok(verdict.map_or(Ok(()), |error| Err(Rollback { obstacle: Obstacle::Other, error })));
+        };
         let is_refused = matches!(verdict, Some(Error::Sql { code: None, .. })) || statement.is_redundant();
         let error = verdict.unwrap_or_else(|| error.into());
         let message = format!(
             "the statement in {}{}{error}",
             statement.describe(),
-            if is_refused { REFUSED } else { " fails: " }
+            if is_refused { " is refused: " } else { " fails: " }
         );
-        Ok(Err(Error::Sql { code: None, message }))
+        let obstacle = if transaction.connection.hooks().has_lacked_time {
+            Obstacle::NoTime
+        } else if is_refused {
+            Obstacle::Rule
+        } else {
+            Obstacle::Other
+        };
+        Ok(Err(Rollback { obstacle, error: Error::Sql { code: None, message } }))
     }
 }
 

@@ -10,9 +10,7 @@ use paxos::{
 use tokio::time::sleep;
 
 use super::{
-    MigrationError, SqlService,
-    migration::{Migration, REFUSED},
-    readers::Readers,
+    MigrationError, SqlService, ffi::lock, findings::Obstacle, migration::Migration, readers::Readers,
     version::Version,
 };
 
@@ -32,7 +30,7 @@ pub(super) async fn run<S: SqlService>(
             return result.map(drop);
         }
         if let Some(why) = group.halted() {
-            return Err(ProposeError::Stopped(why).into());
+            return Err(ProposeError::Stopped(why.into()).into());
         }
         sleep(RETRY_DELAY).await;
     }
@@ -97,8 +95,10 @@ async fn migrate(
     mut migration: Migration,
 ) -> Result<(), MigrationError> {
     let failed = |reason| MigrationError::Failed { version: migration.version, reason };
+    let obstacle = || lock(&readers.findings.obstacles).get(&group.node()).copied();
     let mut reason = propose(group, &migration).await?;
-    if reason.contains(REFUSED) && !reason.contains("set_time") {
+    // If `readers` are not those of the group's machine, the obstacle is unknown. Another attempt is harmless.
+    if !reason.is_empty() && matches!(obstacle(), Some(Obstacle::Rule) | None) {
         if !group.has_current_quorum() {
             return Err(failed(reason + " Release 0.2.5 accepts more statements, once a majority runs it."));
         }
@@ -107,10 +107,10 @@ async fn migrate(
         migration.seed = Some(seed.await.map_err(|error| failed(error.to_string()))?);
         reason = propose(group, &migration).await?;
     }
-    let hint = match migration.unix_ms {
+    let hint = match (migration.unix_ms, obstacle()) {
         _ if reason.is_empty() => return Ok(()),
-        None if reason.contains("set_time") => " For a migration, call `Database::migrate_at`.",
-        None if reason.starts_with("FOREIGN KEY") => {
+        (None, Some(Obstacle::NoTime)) => " For a migration, call `Database::migrate_at`.",
+        (None, Some(Obstacle::Orphans)) => {
             " If release 0.2.1 imported these orphans, call `Database::migrate_at`."
         }
         _ => "",

@@ -16,7 +16,7 @@ use super::{
     fault::{self, Cause},
     ffi::HookedConnection,
     indexes,
-    migration::Migration,
+    migration::{Migration, Rollback},
     policy::Caller,
     readers::Readers,
     replies,
@@ -229,7 +229,7 @@ impl Writer {
         &mut self,
         migration: &Migration,
         watch: &Watch<'_>,
-    ) -> sqlx::Result<Result<(), Error<String>>> {
+    ) -> sqlx::Result<Result<(), Rollback>> {
         self.may_defer |= migration.script.to_ascii_lowercase().contains("deferred");
         // Rebuilding a table drops the old table, which would trigger cascading deletes. Foreign keys are
         // checked after the script instead.

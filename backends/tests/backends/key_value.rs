@@ -212,7 +212,7 @@ fn damage_is_never_an_answer_and_no_damaged_snapshot_is_restored() {
         damage(directory.path(), engine, b"needle");
         let mut machine = open(directory.path(), engine);
         assert_eq!(all(&machine), None);
-        assert!(call(&mut machine, &[put(1, "", 0)]).unwrap_err().0.contains("state is damaged"));
+        assert!(call(&mut machine, &[put(1, "", 0)]).unwrap_err().text().contains("state is damaged"));
         for at in [0, 9, 15, 21, 100, snapshot.len() - 1] {
             snapshot[at] ^= 1;
             machine.restore(Slot(2), &mut &*snapshot).unwrap_err();
@@ -252,7 +252,7 @@ fn the_scrub_reads_the_files_in_steps_and_finds_damage_that_a_cache_hides() {
         assert_eq!((all(&machine).unwrap().len(), machine.health()), (40, Ok(())));
         damage(directory.path(), engine, b"needle");
         files.scrub().for_each(drop);
-        assert!(machine.health().unwrap_err().0.contains("state is damaged"));
+        assert!(machine.health().unwrap_err().text().contains("state is damaged"));
     }
 }
 
@@ -267,7 +267,7 @@ fn a_conversion_that_finds_damage_leaves_it_to_the_repair() {
     damage(directory.path(), &kv::REDB, b"needle");
     let selection = Selection { plugins: Plugins::default(), engine: Some(&kv::LEVELDB), has_peers: true };
     let mut machine = selection.open::<Careless>(directory.path()).unwrap();
-    assert!(machine.health().unwrap_err().0.contains("state is damaged"));
+    assert!(machine.health().unwrap_err().text().contains("state is damaged"));
     machine.restore(Slot(1), &mut &*snapshot).unwrap();
     assert_eq!(all(&machine).unwrap().len(), 2);
     assert_eq!(names(directory.path()), ["2.leveldb", "damaged", "lock"]);

@@ -25,6 +25,3 @@ pub(crate) use self::{
         Selection, begin_history, describe, read_states_through, restore_machine, save_snapshots, write,
     },
 };
-
-/// Ends the error of `KV.BACKUP BEGIN` on a node that lacks some groups.
-pub(crate) const IS_SHARDED: &str = "the cluster is sharded; use 'kvstore backup save'";

@@ -244,7 +244,9 @@ impl Replica {
             Err(cold) => cold,
         };
         let loaded = self.platform.blocking(move || copy.read_values(inspect)).await;
-        loaded.unwrap_or_else(|error| Err(error.into())).map_err(|error| ReadError::Failed(error.to_string()))
+        loaded
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| ReadError::Failed(error.to_string().into()))
     }
 
     /// Whether the replica has caught up since startup, and is not far behind now.

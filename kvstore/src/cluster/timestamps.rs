@@ -153,7 +153,7 @@ impl Cluster {
                         return Some(Stamp { time, wall, read });
                     }
                 }
-                Err(ReadError::Expired | ReadError::Overloaded { .. }) => {}
+                Err(ReadError::Expired | ReadError::ReadersBusy | ReadError::Overloaded { .. }) => {}
                 Ok(false) => {
                     replica.exemptions.of(read).store(wall + MAX_OVERDUE_MS, Relaxed);
                     break;

@@ -153,7 +153,7 @@ impl Batch {
         let reads = Arc::clone(reads);
         match platform.blocking(move || reads.pop()).await {
             Ok(reply) => reply.ok_or(Failure::Skipped),
-            Err(error) => Err(Failure::Read(ReadError::Failed(error.to_string()))),
+            Err(error) => Err(Failure::Read(ReadError::Failed(error.to_string().into()))),
         }
     }
 

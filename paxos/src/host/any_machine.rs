@@ -32,12 +32,12 @@ impl<M: StateMachine> AnyMachine for M {}
 impl dyn AnyMachine {
     /// Freezes the state. An error or a panic means that the machine cannot provide a snapshot.
     pub(super) fn try_snapshot(&self) -> Result<Box<dyn SnapshotSource>, String> {
-        caught("snapshot panicked", || self.snapshot())?.map_err(|error| error.unmarked().0)
+        caught("snapshot panicked", || self.snapshot())?.map_err(|error| error.why)
     }
 
     /// Starts a checkpoint of a persistent machine.
     pub(super) fn try_checkpoint(&mut self, own: Provenance) -> Result<Box<dyn SnapshotSource>, String> {
-        caught("checkpoint panicked", || checkpoint::start(self, own))?.map_err(|error| error.unmarked().0)
+        caught("checkpoint panicked", || checkpoint::start(self, own))?.map_err(|error| error.why)
     }
 
     /// See [`Persistent::checkpoint_bytes`](crate::Persistent::checkpoint_bytes).

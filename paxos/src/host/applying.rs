@@ -8,7 +8,6 @@ use super::{
     condition::Condition,
     context::{Budget, Context},
     end::End,
-    fault::Fault,
     health::Cause,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind},
@@ -17,7 +16,7 @@ use super::{
     run::{Applied, Run},
     steps::Step,
 };
-use crate::types::Time;
+use crate::{state_machine::MachineError, types::Time};
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// If all replicas wait, each hands over at most this often.
@@ -160,7 +159,7 @@ impl Applying {
 
     /// The machine is unavailable between two runs.
     #[cold]
-    pub(super) fn wait<I: Io>(&mut self, cx: &mut Context<'_, I>, error: &Fault) {
+    pub(super) fn wait<I: Io>(&mut self, cx: &mut Context<'_, I>, error: &MachineError) {
         if self.check_at.is_none() && !cx.machine.steps.is_paused {
             self.check_at = Some(cx.now.plus(HEALTH_INTERVAL));
             cx.group.guard.begin_wait(cx.machine.applied().next(), error);

@@ -57,14 +57,14 @@ impl Frozen {
         let scope = inquiry.map_or_else(Scope::default, |(_, inquiry)| inquiry.scope);
         let listed_from = clock();
         let listing = contents.and_then(|contents| {
-            caught("list panicked", || Listing::of(contents, scope, &cancelled))?.map_err(|error| error.0)
+            caught("list panicked", || Listing::of(contents, scope, &cancelled))?.map_err(|error| error.why)
         });
         // An operator's inquiry must not delay the periodic rounds.
         let began = if round.is_full() { listed_from } else { clock() };
         let report = source.and_then(|source| {
             let Some((source, is_stable)) = source else { return Ok(None) };
             let digests =
-                caught("digest panicked", || source.compute_all(&cancelled))?.map_err(|error| error.0)?;
+                caught("digest panicked", || source.compute_all(&cancelled))?.map_err(|error| error.why)?;
             let contents = if round.is_full() { listing.as_ref()?.hash } else { 0 };
             let strict =
                 Some(Strict { release: mix(build, digests.scheme), digest: mix(digests.strict, contents) });

@@ -5,8 +5,10 @@ use std::{
     string::{String, ToString},
 };
 
-use super::fault::Fault;
-use crate::{state_machine::FaultKind, types::Quarantine};
+use crate::{
+    state_machine::{FaultKind, MachineError},
+    types::Quarantine,
+};
 
 /// Why a group ends.
 #[derive(Debug)]
@@ -31,7 +33,7 @@ impl End {
         }
     }
 
-    pub(super) fn of_failure(error: &Fault) -> Self {
+    pub(super) fn of_failure(error: &MachineError) -> Self {
         if error.kind == FaultKind::Outdated {
             Self::Stuck(error.to_string())
         } else {

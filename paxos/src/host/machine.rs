@@ -18,7 +18,6 @@ use bytes::Bytes;
 
 use super::{
     any_machine::AnyMachine,
-    fault::Fault,
     query::Failure,
     read_queue::SharedReader,
     steps::{Step, Steps},
@@ -26,7 +25,7 @@ use super::{
 use crate::{
     core::ChosenEntry,
     interpreter::Interpreter,
-    state_machine::FaultKind,
+    state_machine::{MachineError, QueryError},
     support::unwind::caught,
     types::{Slot, Time},
 };
@@ -45,7 +44,7 @@ enum Lifecycle {
     /// Its database was written from another log. It is not called until a snapshot replaces its state.
     Distrusted(Box<dyn AnyMachine>),
     /// It has hit this damage in a run. It is likewise not called until it is restored.
-    Broken(Box<dyn AnyMachine>, Fault),
+    Broken(Box<dyn AnyMachine>, MachineError),
     /// It can take a step or answer reads.
     Idle(Box<dyn AnyMachine>),
     /// Like `Idle`, but a batch of serial reads had it last, so a pending step goes before another batch.
@@ -164,11 +163,11 @@ impl Machine {
     /// Fails a read that would otherwise wait for a distrusted or broken machine.
     pub(super) fn check_trusted(&self) -> Result<(), Failure> {
         if let Lifecycle::Broken(_, damage) = &self.lifecycle {
-            return Err(Failure::Error(damage.clone()));
+            return Err(Failure::Error(damage.clone().into()));
         }
         let Lifecycle::Distrusted(_) = self.lifecycle else { return Ok(()) };
         let why = "the database was written from another log, and awaits a snapshot from a peer";
-        Err(Failure::Error(Fault { kind: FaultKind::Internal, why: why.into() }))
+        Err(Failure::Error(QueryError::internal(why)))
     }
 
     /// Queues a chosen entry, unless the machine has already applied it.
@@ -272,7 +271,7 @@ impl Machine {
         self.lifecycle = Lifecycle::Idle(machine);
     }
 
-    pub(super) fn reclaim_broken(&mut self, machine: Box<dyn AnyMachine>, damage: Fault) {
+    pub(super) fn reclaim_broken(&mut self, machine: Box<dyn AnyMachine>, damage: MachineError) {
         self.lifecycle = Lifecycle::Broken(machine, damage);
     }
 
@@ -300,12 +299,12 @@ impl Machine {
 
     /// See [`StateMachine::health`](crate::StateMachine::health). A machine that is lent out counts as healthy
     /// until it returns.
-    pub(super) fn health(&self) -> Result<(), Fault> {
+    pub(super) fn health(&self) -> Result<(), MachineError> {
         if let Lifecycle::Broken(_, damage) = &self.lifecycle {
             return Err(damage.clone());
         }
         let Some(machine) = self.get() else { return Ok(()) };
-        caught("health panicked", || machine.health()).map_err(Fault::ordinary)?.map_err(Fault::from)
+        caught("health panicked", || machine.health()).map_err(MachineError::new)?
     }
 
     /// The machine's digest. `None` if it has none, is lent out, or has pending steps.
@@ -330,7 +329,6 @@ mod tests {
         },
         router::{MachineId, Router},
         snapshot::SnapshotHeader,
-        state_machine::MachineError,
         state_machine::{Chosen, SnapshotSource, StateMachine},
         types::{Ballot, ProposalId},
     };
@@ -396,7 +394,7 @@ mod tests {
     }
 
     /// Applies the next run and returns each token with its reply.
-    fn apply_next(machine: &mut Machine) -> Result<Vec<(Option<Token>, Bytes)>, Fault> {
+    fn apply_next(machine: &mut Machine) -> Result<Vec<(Option<Token>, Bytes)>, MachineError> {
         let Some(Step::Apply(run)) = machine.next_step() else {
             panic!("expected a pending run");
         };

@@ -60,7 +60,6 @@ mod digest;
 mod end;
 mod event;
 mod evidence;
-mod fault;
 mod foreign;
 mod freshness;
 mod health;

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{any_machine::AnyMachine, fault::Fault};
+use super::any_machine::AnyMachine;
 use crate::{
     core::Token,
     state_machine::{ParallelReader, QueryError, StateMachine},
@@ -123,7 +123,7 @@ impl Query {
 /// Why a read has no answer. Either way only that read fails, because a query cannot change the state.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    Error(Fault),
+    Error(QueryError),
     Panic(String),
 }
 
@@ -138,7 +138,7 @@ impl Inspection {
     pub(crate) fn new<M: StateMachine>(inspect: impl FnOnce(&M) + Send + 'static) -> Self {
         let inspect = |machine: &dyn AnyMachine| {
             (machine as &dyn Any).downcast_ref().map(inspect).ok_or_else(|| {
-                QueryError(format!(
+                QueryError::new(format!(
                     "the group's state machine is not a `{}`; name the exact type that the group was started \
                      with, including wrappers such as `Sessions`",
                     type_name::<M>()
@@ -190,7 +190,7 @@ impl Dispatched {
             self.query.answer_each(&mut answers, |query| {
                 let answer = if must_be_short { view.query_if_short(query) } else { Some(view.query(query)) };
                 has_given_up = answer.is_none();
-                answer.unwrap_or_else(|| Err(QueryError(String::new())))
+                answer.unwrap_or_else(|| Err(QueryError::new(String::new())))
             })
         });
         (!has_given_up).then(|| Executed { token: self.token, answers: result.map(|()| answers) })
@@ -198,5 +198,5 @@ impl Dispatched {
 }
 
 fn guarded(execute: impl FnOnce() -> Result<(), QueryError>) -> Result<(), Failure> {
-    caught("query panicked", execute).map_err(Failure::Panic)?.map_err(|error| Failure::Error(error.into()))
+    caught("query panicked", execute).map_err(Failure::Panic)?.map_err(Failure::Error)
 }

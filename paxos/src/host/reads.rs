@@ -17,7 +17,6 @@ use bytes::Bytes;
 use super::{
     condition::Need,
     context::{Base, Budget, Context, MAX_READ_TIME},
-    fault::Fault,
     freshness::Freshness,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind, SerialReads},
@@ -30,7 +29,7 @@ use super::{
 use crate::{
     cause::UnavailableCause,
     core::{Input, Rejection, Token},
-    state_machine::FaultKind,
+    state_machine::{FaultKind, QueryError},
     support::unwind::caught,
     types::{Ballot, Slot, Time},
 };
@@ -382,10 +381,10 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
     };
     let holds = |ballot| is_still_held(cx.replica.lease(), ballot, now);
     let refusal = match &result {
-        Err(Failure::Error(Fault { kind: FaultKind::Damaged, why })) => {
+        Err(Failure::Error(QueryError { kind: FaultKind::Damaged, why })) => {
             Some((UnavailableCause::Withheld, why.clone()))
         }
-        Err(Failure::Error(Fault { kind: FaultKind::Unavailable, why })) => {
+        Err(Failure::Error(QueryError { kind: FaultKind::Unavailable, why })) => {
             Some((UnavailableCause::Waiting, why.clone()))
         }
         _ => cx.group.refusal(Need::Any).filter(|_| !query.is_inspection()),

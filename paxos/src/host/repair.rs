@@ -42,7 +42,6 @@ use super::{
     condition::Condition,
     context::{Context, GroupView},
     end::End,
-    fault::Fault,
     health::Cause,
     io::{Io, Notice},
     job::{Done, Job, JobKind},
@@ -54,7 +53,7 @@ use crate::{
     core::{Input, Replica, Restraint},
     planted::{self, Bug},
     snapshot::{SnapshotError, SnapshotHeader},
-    state_machine::{FaultKind, FileCheck},
+    state_machine::{FaultKind, FileCheck, MachineError},
     types::{Identity, Member, Membership, NodeId, Role, Slot, StorageId, Time},
     wire::audit::Extension,
 };
@@ -230,7 +229,11 @@ impl Repair {
 
     /// Acts on the machine's health, or on its failure to apply a run.
     #[cold]
-    pub(super) fn on_failure<I: Io>(&mut self, cx: &mut Context<'_, I>, error: Fault) -> Result<(), End> {
+    pub(super) fn on_failure<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        error: MachineError,
+    ) -> Result<(), End> {
         if error.kind != FaultKind::Damaged {
             return Err(End::of_failure(&error));
         }

@@ -4,11 +4,11 @@ use std::{boxed::Box, format, mem, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{any_machine::AnyMachine, fault::Fault, poison::Guard};
+use super::{any_machine::AnyMachine, poison::Guard};
 use crate::{
     core::{ChosenEntry, Token},
     recovery::poison::{Cause, scope},
-    state_machine::{ApplyCommand, Chosen, FaultKind, StateMachine},
+    state_machine::{ApplyCommand, Chosen, FaultKind, MachineError, StateMachine},
     support::unwind::caught,
     types::{Slot, Time},
 };
@@ -39,9 +39,9 @@ pub(crate) struct Run {
 
 /// An applied run and the returned machine, or the machine's error.
 pub(crate) struct Applied {
-    pub(super) machine: Result<Box<dyn AnyMachine>, Fault>,
+    pub(super) machine: Result<Box<dyn AnyMachine>, MachineError>,
     /// Set if the run has failed, but the machine can be restored.
-    pub(super) damage: Option<Fault>,
+    pub(super) damage: Option<MachineError>,
     pub(super) run: Run,
     pub(super) began: Time,
 }
@@ -137,11 +137,11 @@ fn apply_checked(
     machine: &mut dyn StateMachine,
     chosen: Chosen<'_>,
     replies: &mut Vec<Bytes>,
-) -> Result<(), (Cause, Fault)> {
+) -> Result<(), (Cause, MachineError)> {
     replies.reserve(chosen.commands.len());
     let apply = || machine.apply(chosen, replies).map(|()| machine.applied());
-    let applied = caught("apply panicked", apply).map_err(|why| (Cause::Panic, Fault::ordinary(why)))?;
-    let applied = applied.map_err(|error| (Cause::Error, error.into()))?;
+    let applied = caught("apply panicked", apply).map_err(|why| (Cause::Panic, MachineError::new(why)))?;
+    let applied = applied.map_err(|error| (Cause::Error, error))?;
     let replies = replies.len();
     let commands = chosen.commands.len();
     let upto = chosen.upto;
@@ -152,5 +152,5 @@ fn apply_checked(
     } else {
         return Ok(());
     };
-    Err((Cause::Error, Fault::ordinary(breach)))
+    Err((Cause::Error, MachineError::new(breach)))
 }

@@ -20,7 +20,6 @@ use super::{
     condition::Need,
     context::Context,
     end::End,
-    fault::Fault,
     health::Cause,
     io::{Answer, Io},
     job::{ChunkRequest, Done, Job, JobKind, Saved},
@@ -31,7 +30,7 @@ use crate::{
     planted::{self, Bug},
     recovery::poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
-    state_machine::{FaultKind, SnapshotSource},
+    state_machine::{FaultKind, MachineError, SnapshotSource},
     types::{NodeId, Slot, Time},
 };
 
@@ -471,11 +470,11 @@ impl Snapshots {
         let own = cx.group.provenance();
         let cancel = Cancel::clone(&self.cancel);
         cx.io.spawn(Job::new(JobKind::Restore(upto), move |runner| {
-            let store = runner.store().map_err(|error| Fault::ordinary(error.to_string()));
+            let store = runner.store().map_err(|error| MachineError::new(error.to_string()));
             let done = match store
                 .and_then(|store| store::restore(store, own, upto, opened, &mut *machine, cancel))
             {
-                Err(Fault { kind: FaultKind::Unavailable, why }) => {
+                Err(MachineError { kind: FaultKind::Unavailable, why }) => {
                     Done::RestoreInterrupted { upto, machine, why }
                 }
                 result => {

@@ -44,7 +44,7 @@ impl StateMachine for Stateless {
         let mut content = Vec::new();
         from.take(MARKER.len() as u64 + 1)
             .read_to_end(&mut content)
-            .map_err(|error| MachineError(error.to_string()))?;
+            .map_err(|error| MachineError::new(error.to_string()))?;
         if content != MARKER {
             return Err(MachineError::new(
                 "it holds state, which a witness would discard; start a witness with empty stores",

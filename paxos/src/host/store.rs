@@ -11,12 +11,12 @@ use std::{
     },
 };
 
-use super::{any_machine::AnyMachine, fault::Fault};
+use super::any_machine::AnyMachine;
 use crate::{
     planted::{self, Bug},
     recovery,
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore, Unreadable},
-    state_machine::{Provenance, SnapshotSource},
+    state_machine::{MachineError, Provenance, SnapshotSource},
     support::unwind::caught,
     types::Slot,
 };
@@ -179,15 +179,13 @@ pub(super) fn restore(
     opened: Option<Opened>,
     machine: &mut dyn AnyMachine,
     cancel: Cancel,
-) -> Result<(), Fault> {
+) -> Result<(), MachineError> {
     caught("restore panicked", || {
         let inner = opened.map_or_else(|| store.open(own.group, upto), Ok);
-        let inner = inner.map_err(|error| Fault::ordinary(error.to_string()))?;
+        let inner = inner.map_err(|error| MachineError::new(error.to_string()))?;
         let mut from = Cancellable { inner, cancel };
-        recovery::state::restore(machine, own, upto, &mut from).map_err(|error| {
-            let fault = Fault::from(error);
-            Fault { kind: fault.kind, why: fault.to_string() }
-        })
+        recovery::state::restore(machine, own, upto, &mut from)
+            .map_err(|error| MachineError { why: error.to_string(), ..error })
     })
-    .map_err(Fault::ordinary)?
+    .map_err(MachineError::new)?
 }

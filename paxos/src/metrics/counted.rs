@@ -244,7 +244,7 @@ impl RejectedCounters {
         match error {
             ReadError::NotLeader { .. } => &self.not_leader,
             ReadError::Overloaded { .. } => &self.queue_full,
-            ReadError::Expired => &self.expired,
+            ReadError::Expired | ReadError::ReadersBusy => &self.expired,
             ReadError::Stopped(_) => &self.stopped,
             _ => &self.failed,
         }

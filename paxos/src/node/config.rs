@@ -37,8 +37,8 @@ pub struct Config {
     /// The maximum size of the entries in one merged storage write, across all groups. A single larger write
     /// is not split.
     pub max_write_bytes: usize,
-    /// A read fails with [`Expired`](crate::ReadError::Expired) if its query has not started within this
-    /// time.
+    /// A read fails with [`Expired`](crate::ReadError::Expired) or [`ReadersBusy`](crate::ReadError::ReadersBusy) if its
+    /// query has not started within this time.
     pub read_timeout: Duration,
     /// How long a graceful shutdown tries to transfer leadership to other nodes. Zero disables the transfer.
     /// A transfer pauses the group for about two round trips and three disk writes; without one, the pause is

@@ -22,7 +22,7 @@ pub enum NodeError {
     Snapshot(#[from] SnapshotError),
     /// The state machine failed.
     #[error(transparent)]
-    Machine(MachineError),
+    Machine(#[from] MachineError),
     /// The state machine's database does not belong to the group's log. It has not been changed; the text
     /// says how to bootstrap a group from it.
     #[error("{0}")]
@@ -33,12 +33,6 @@ pub enum NodeError {
     /// The node has stopped.
     #[error("the node has stopped: {0}")]
     Stopped(String),
-}
-
-impl From<MachineError> for NodeError {
-    fn from(error: MachineError) -> Self {
-        Self::Machine(error.unmarked())
-    }
 }
 
 impl From<OpenError> for NodeError {

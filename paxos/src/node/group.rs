@@ -217,8 +217,9 @@ impl Group {
         (async move { outcomes.await.unwrap_or_else(|_| vec![Err(ProposeError::Unknown); count]) }, admitted)
     }
 
-    /// Runs a query on this node's state machine. Fails with [`Expired`](ReadError::Expired) if the query has
-    /// not started within [`Config::read_timeout`](super::Config::read_timeout).
+    /// Runs a query on this node's state machine. Fails with [`Expired`](ReadError::Expired) or
+    /// [`ReadersBusy`](ReadError::ReadersBusy) if the query has not started within
+    /// [`Config::read_timeout`](super::Config::read_timeout).
     pub fn query(
         &self,
         read: Read,
@@ -341,18 +342,6 @@ impl Group {
         answer: oneshot::Receiver<Result<T, ReadError>>,
     ) -> impl Future<Output = Result<T, ReadError>> + Send + use<T> {
         self.submit_read(read, query, reply);
-        async move { answer.await.unwrap_or_else(runtime_ended).map_err(ReadError::expired_if_busy) }
-    }
-
-    /// Like [`query`](Self::query), but keeps busy readers apart from other causes of [`ReadError::Expired`].
-    #[doc(hidden)]
-    pub fn query_with_cause(
-        &self,
-        read: Read,
-        query: Bytes,
-    ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<> {
-        let (reply, answer) = oneshot::channel();
-        self.submit_read(read, Query::One(query), ReadReply::One(reply));
         async move { answer.await.unwrap_or_else(runtime_ended) }
     }
 

@@ -27,7 +27,7 @@ use super::{
     request::{ReadReply, UserRequest},
 };
 use crate::{
-    cause,
+    cause::Reason,
     core::DurableState,
     error::{ProposeError, ReadError},
     host::{Cause, DigestComparison, End, GroupStatus, Health, poison::Guard},
@@ -140,7 +140,7 @@ impl Shared {
         };
         counter.add(count as u64);
         if refusal == Refusal::Stopped {
-            ProposeError::Stopped(cause::write(None, self.stop_reason()))
+            ProposeError::Stopped(self.stop_reason().into())
         } else {
             ProposeError::Overloaded { retry_after: self.admissions.commands.retry_after() }
         }
@@ -158,10 +158,10 @@ impl Shared {
     /// Fails an admitted request that never reached the replica because the group has stopped. It was
     /// definitely not executed.
     pub(super) fn refuse_stopped(&self, request: UserRequest) {
-        self.refuse(request, cause::write(None, self.stop_reason()));
+        self.refuse(request, self.stop_reason().into());
     }
 
-    fn refuse(&self, request: UserRequest, why: String) {
+    fn refuse(&self, request: UserRequest, why: Reason) {
         self.metrics.rejected.stopped.add(request.count() as u64);
         match request {
             UserRequest::Propose { command, reply, .. } => {

@@ -408,7 +408,7 @@ impl Node {
                 prepare(store.as_deref(), &mut *machine)
             });
             let opened = opened
-                .map_err(|why| MachineError(format!("group {group} could not be started: {why}")))??;
+                .map_err(|why| MachineError::new(format!("group {group} could not be started: {why}")))??;
             Ok((machine, opened))
         };
         if may_block && self.environment.config.storage_thread {

@@ -111,7 +111,7 @@ impl Group {
     /// restart, to the slot before the failure. Blocks while it loads and applies.
     #[doc(hidden)]
     pub async fn replay_before_failure(&self, machine: &mut impl StateMachine) -> Result<(), ReplayError> {
-        let failed = |why: &dyn ToString| ReplayError::Machine(MachineError(why.to_string()));
+        let failed = |why: &dyn ToString| ReplayError::Machine(MachineError::new(why.to_string()));
         let remains = self.0.remains.get().ok_or_else(|| failed(&"the state machine has not failed"))?;
         let store =
             remains.snapshots.as_ref().and_then(Weak::upgrade).ok_or_else(|| failed(&self.stopped()))?;

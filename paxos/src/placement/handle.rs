@@ -192,7 +192,7 @@ impl Placement {
                 return Err(Error::Rejected(format!("a placement map holds at most {MAX_GROUPS} groups")));
             }
             if let Some(why) = home.halted() {
-                return Err(crate::ProposeError::Stopped(why).into());
+                return Err(crate::ProposeError::Stopped(why.into()).into());
             }
             if let Err(error) = self.try_create(&missing).await {
                 tracing::debug!(%error, "cannot create the groups yet");

@@ -67,12 +67,10 @@ impl Listing {
     ) -> Result<Self, MachineError> {
         let mut listing = Self { hash: 0, buckets: BTreeMap::new(), places: Some(Places::default()) };
         let Some(contents) = contents else { return Ok(listing) };
-        contents
-            .list(&mut |place, value| {
-                listing.add(&scope, place, value);
-                if cancelled() { Err(MachineError::new("cancelled")) } else { Ok(()) }
-            })
-            .map_err(MachineError::unmarked)?;
+        contents.list(&mut |place, value| {
+            listing.add(&scope, place, value);
+            if cancelled() { Err(MachineError::new("cancelled")) } else { Ok(()) }
+        })?;
         Ok(listing)
     }
 

@@ -60,13 +60,7 @@ pub(crate) enum OpenError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
-    Machine(MachineError),
-}
-
-impl From<MachineError> for OpenError {
-    fn from(error: MachineError) -> Self {
-        Self::Machine(error.unmarked())
-    }
+    Machine(#[from] MachineError),
 }
 
 /// Prepares a machine for the log identified by `own`.
@@ -204,9 +198,9 @@ fn restore_from(
     machine: &mut dyn StateMachine,
 ) -> Result<(), MachineError> {
     let group = own.group;
-    let from = store.open(group, upto).map_err(|error| MachineError(format!("{error}")));
-    from.and_then(|mut from| restore(machine, own, upto, &mut from)).map_err(|MachineError(why)| {
-        MachineError(format!("group {group} could not be restored from its snapshot at slot {upto}: {why}"))
+    let from = store.open(group, upto).map_err(|error| MachineError::new(format!("{error}")));
+    from.and_then(|mut from| restore(machine, own, upto, &mut from)).map_err(|error| {
+        error.context(format_args!("group {group} could not be restored from its snapshot at slot {upto}"))
     })
 }
 
@@ -220,7 +214,7 @@ pub(crate) fn restore(
     machine.restore(upto, from)?;
     let applied = machine.applied();
     if applied != upto {
-        return Err(MachineError(format!(
+        return Err(MachineError::new(format!(
             "applied() is {applied} after restoring slot {upto}; it must be that slot"
         )));
     }

@@ -69,7 +69,7 @@ impl Routed {
             // A machine that is no longer persistent cannot use its checkpoint. It stays at its current slot
             // until it is restored from a peer.
             [CHECKPOINT] => self.machine.persistent().map_or(Ok(()), |database| database.reopen(upto, from)),
-            [tag] => Err(MachineError(format!("its part of the checkpoint has the unknown kind {tag}"))),
+            [tag] => Err(MachineError::new(format!("its part of the checkpoint has the unknown kind {tag}"))),
         }
     }
 }

@@ -130,7 +130,7 @@ impl Router {
     pub(super) fn check_at_one_slot(&self) -> Result<(), MachineError> {
         let reaches = self.reaches();
         if reaches != self.applied {
-            return Err(MachineError(format!(
+            return Err(MachineError::new(format!(
                 "an on-disk machine is at slot {reaches}, but others are only at slot {}",
                 self.applied
             )));
@@ -210,7 +210,7 @@ impl Router {
     fn fits(&self, ids: &[MachineId], may_stay: impl Fn(&Routed) -> bool) -> Result<(), MachineError> {
         for id in ids {
             if !self.machines.contains_key(id) && !self.retired.contains(id) {
-                return Err(MachineError(format!(
+                return Err(MachineError::new(format!(
                     "the snapshot holds machine {id}, which this version does not have; run the version \
                      that wrote it, or declare the id retired"
                 )));
@@ -218,7 +218,7 @@ impl Router {
         }
         let mut lacking = self.machines.iter().filter(|(id, _)| !ids.contains(id));
         match lacking.find(|(_, routed)| routed.empty.is_none() && !may_stay(routed)) {
-            Some((id, _)) => Err(MachineError(format!(
+            Some((id, _)) => Err(MachineError::new(format!(
                 "the snapshot lacks machine {id}; if it predates that machine, register the machine with \
                  Router::added_machine"
             ))),
@@ -234,7 +234,7 @@ impl Routed {
             self.machine.apply(Chosen { upto, commands }, &mut self.replies).map_err(|error| error.of(id))?;
         }
         if self.replies.len() != commands.len() || self.machine.applied() < upto {
-            return Err(MachineError(format!(
+            return Err(MachineError::new(format!(
                 "machine {id} gave {} replies to {} commands and has applied {} instead of {upto}",
                 self.replies.len(),
                 commands.len(),

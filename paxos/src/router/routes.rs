@@ -104,7 +104,7 @@ pub(super) const BEFORE: u8 = 3;
 
 impl MachineError {
     pub(super) fn of(self, id: MachineId) -> Self {
-        Self(format!("machine {id}: {}", self.0))
+        self.context(format_args!("machine {id}"))
     }
 }
 

@@ -106,7 +106,7 @@ fn read_u32(from: &mut dyn Read) -> io::Result<u32> {
 }
 
 pub(super) fn cannot_read(error: io::Error) -> MachineError {
-    MachineError(format!("cannot read the router's snapshot: {error}"))
+    MachineError::new(format!("cannot read the router's snapshot: {error}"))
 }
 
 pub(super) fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineError> {
@@ -120,7 +120,7 @@ pub(super) fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineErr
         ));
     }
     if version != VERSION {
-        return Err(MachineError(format!(
+        return Err(MachineError::new(format!(
             "the router's snapshot has format {version}; this version reads format {VERSION}"
         )));
     }

@@ -67,7 +67,7 @@ impl StateMachine for Text {
         self.contents.clear();
         // Strip the newline that `write_to` appends.
         let mut text = String::new();
-        from.read_to_string(&mut text).map_err(|error| MachineError(error.to_string()))?;
+        from.read_to_string(&mut text).map_err(|error| MachineError::new(error.to_string()))?;
         self.contents = text.trim_end().into();
         self.applied = upto;
         Ok(())
@@ -156,7 +156,7 @@ fn a_command_for_an_unknown_machine_is_skipped_with_an_answer_and_an_alarm() {
 #[test]
 fn an_error_in_one_machine_fails_the_router_and_names_the_machine() {
     let error = run(&mut router(), &[(A, "a"), (B, "fail")]).unwrap_err();
-    assert_eq!(error.0, "machine 300: asked to");
+    assert_eq!(error.text(), "machine 300: asked to");
 }
 
 #[test]
@@ -205,7 +205,8 @@ fn a_snapshot_of_other_machines_is_refused_unless_they_were_added_or_retired() {
     let bytes = snapshot(&origin);
     let a = || Router::new().machine(A, Text::default());
 
-    let refused = |mut router: Router, bytes: &[u8]| router.restore(Slot(2), &mut &bytes[..]).unwrap_err().0;
+    let refused =
+        |mut router: Router, bytes: &[u8]| router.restore(Slot(2), &mut &bytes[..]).unwrap_err().why;
     assert!(refused(a(), &bytes).contains("holds machine 300"));
     assert!(refused(router().machine(GONE, Text::default()), &bytes).contains("lacks machine 7"));
     assert!(refused(router(), b"another snapshot").contains("not written by a router"));
@@ -250,7 +251,7 @@ fn there_is_no_snapshot_while_a_machine_on_disk_is_ahead_of_the_others() {
     let mut router = Router::new().machine(A, Text::on_disk(3, "abc")).machine(B, Text::default());
     run(&mut router, &[(A, "a"), (B, "x")]).unwrap();
     assert_eq!((router.applied(), router.reaches()), (Slot(2), Slot(3)));
-    let refused = router.snapshot().map(drop).unwrap_err().0;
+    let refused = router.snapshot().map(drop).unwrap_err().why;
     assert!(refused.contains("is at slot 3"), "{refused}");
 
     run(&mut router, &[(A, "c")]).unwrap();

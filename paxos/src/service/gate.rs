@@ -19,10 +19,9 @@ use super::{
     versions::{KeySupport, Versions},
 };
 use crate::{
-    cause,
     error::ProposeError,
     node::{ClusterClock, Group, Liveness, Moment},
-    sessions::{Call, DEFERRED},
+    sessions::Call,
     support::unwind::lock,
     types::{Ballot, Membership},
 };
@@ -156,7 +155,7 @@ impl Gate {
         if versions.rule_out(needed) || (is_settled && versions.common() < needed) {
             return ProposeError::Invalid(versions.explain(needed));
         }
-        if self.has_leader() { DEFERRED } else { self.cut_off() }
+        if self.has_leader() { ProposeError::Deferred } else { self.cut_off() }
     }
 
     /// Why a command with an idempotency key cannot be admitted.
@@ -176,9 +175,7 @@ impl Gate {
 
     /// The error of a node that lacks a leader, or the time.
     pub(super) fn cut_off(&self) -> ProposeError {
-        self.group
-            .halted()
-            .map_or(ProposeError::Expired, |why| ProposeError::Stopped(cause::write(None, why)))
+        self.group.halted().map_or(ProposeError::Expired, |why| ProposeError::Stopped(why.into()))
     }
 
     pub(super) fn has_leader(&self) -> bool {

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     error::ProposeError,
     planted::{self, Bug},
-    sessions::{Call, Command, DEFERRED, Link, Outcomes},
+    sessions::{Call, Command, Link, Outcomes},
     support::unwind::lock,
 };
 
@@ -103,8 +103,8 @@ impl Batch<'_> {
                 error if planted::is(Bug::InvalidCallBlocksBatch) => error,
                 error @ ProposeError::Invalid(_) => return Err(error),
                 // In a new group, all commands wait for the first version.
-                error if error == DEFERRED && self.active_version == 0 => OVERLOADED,
-                error if error == DEFERRED => return Err(error),
+                ProposeError::Deferred if self.active_version == 0 => OVERLOADED,
+                error @ ProposeError::Deferred => return Err(error),
                 error => error,
             },
             _ if self.active_version == 0 => return Ok(command.clone()),

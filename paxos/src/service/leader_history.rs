@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::error::Error;
-use crate::cause::{self, UnavailableCause};
+use crate::cause::UnavailableCause;
 
 /// Counts how often a group has lost or gained its leader. The count is odd while it has none.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl LeaderHistory {
                 "the group had no leader, so the request was not executed",
             ),
             (Some(UnavailableCause::NoLeader), false) => {
-                Error::unavailable(UnavailableCause::TimedOut, cause::text(why))
+                Error::unavailable(UnavailableCause::TimedOut, why.clone())
             }
             _ => error,
         }

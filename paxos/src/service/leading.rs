@@ -92,7 +92,7 @@ impl Obstacle {
 impl From<ReadError> for Obstacle {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Failed(why) => Self::Lasting(crate::cause::text(&why).into()),
+            ReadError::Failed(why) => Self::Lasting(why.into()),
             error => Self::Transient(format!("it cannot be read: {error}")),
         }
     }

@@ -76,7 +76,7 @@ impl Local {
     async fn evaluate(&self, subscription: &Subscription<'_>, query: &Bytes) -> Result<Evaluated, ReadError> {
         // A replica that has stopped fails the watch at its next step.
         let progress = subscription.progress().unwrap_or_default();
-        let answer = self.group.query_with_cause(STALE, query.clone()).await?;
+        let answer = self.group.query(STALE, query.clone()).await?;
         Ok(Evaluated { hash: hash(&answer), answer, progress })
     }
 }

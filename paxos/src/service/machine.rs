@@ -368,7 +368,7 @@ impl<S> fmt::Debug for Machine<S> {
 }
 
 fn unreadable(error: io::Error) -> MachineError {
-    MachineError(std::format!("cannot read the snapshot: {error}"))
+    MachineError::new(std::format!("cannot read the snapshot: {error}"))
 }
 
 struct Frozen {

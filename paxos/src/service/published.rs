@@ -78,7 +78,7 @@ impl Published {
         query: Bytes,
     ) -> impl Future<Output = Result<Bytes, ReadError>> {
         let mut untimed = this.untimed_queries.load(Relaxed);
-        let first = group.query_with_cause(read, query.clone());
+        let first = group.query(read, query.clone());
         async move {
             let mut answer = first.await?;
             let mut deadline = None;
@@ -92,7 +92,7 @@ impl Published {
                 }
                 sleep(RETRY_DELAY).await;
                 untimed = this.untimed_queries.load(Relaxed);
-                answer = group.query_with_cause(read, query.clone()).await?;
+                answer = group.query(read, query.clone()).await?;
             }
             Ok(answer)
         }

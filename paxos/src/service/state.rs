@@ -93,7 +93,7 @@ impl State {
                 ));
             }
             (Entry::Other, _) if self.version == 0 && Command::decode(&command.payload).is_none() => {
-                return Err(MachineError(format!(
+                return Err(MachineError::new(format!(
                     "slot {} holds a command without a session: a `service::Machine` can only take over a group \
                      that has always run in `Sessions`",
                     command.slot
@@ -190,7 +190,8 @@ impl State {
         own: u32,
     ) -> Result<(Self, Option<Page>, impl Read), MachineError> {
         let mut read = |bytes: &mut [u8]| {
-            from.read_exact(bytes).map_err(|error| MachineError(format!("cannot read the snapshot: {error}")))
+            from.read_exact(bytes)
+                .map_err(|error| MachineError::new(format!("cannot read the snapshot: {error}")))
         };
         let mut magic = [0; 4];
         let mut version = [0; 4];
@@ -211,7 +212,7 @@ impl State {
             let Extension { start, records, continuity } =
                 ciborium::from_reader(BufReader::new((&mut *from).take(u64::from_le_bytes(length))))
                     .map_err(|error| {
-                        MachineError(format!("cannot read the prefix of the snapshot: {error}"))
+                        MachineError::new(format!("cannot read the prefix of the snapshot: {error}"))
                     })?;
             state.continuity = continuity;
             history = Some(Page { start, records });

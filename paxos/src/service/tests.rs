@@ -145,7 +145,7 @@ fn until_the_first_raise_it_is_interchangeable_with_its_sessions() {
     assert_eq!((snapshot(&old), old.digest()), (snapshot(&new), new.digest()));
 
     apply(&mut new, &[raise(1)]).unwrap();
-    assert!(apply(&mut old, &[raise(1)]).unwrap_err().0.contains("start a version that can"));
+    assert!(apply(&mut old, &[raise(1)]).unwrap_err().text().contains("start a version that can"));
     assert!(sessions().restore(new.applied(), &mut &snapshot(&new)[..]).is_err());
 }
 
@@ -157,8 +157,8 @@ fn a_node_that_has_missed_the_raise_halts_at_the_next_command() {
     let call = stamp(1, 1, &first_call(&mut old));
     upgraded.restore(old.applied(), &mut &snapshot(&old)[..]).unwrap();
     let commands = [call];
-    assert!(apply(&mut old, &commands).unwrap_err().0.contains("start a version that can"));
-    assert!(apply(&mut upgraded, &commands).unwrap_err().0.contains("rebuild the node"));
+    assert!(apply(&mut old, &commands).unwrap_err().text().contains("start a version that can"));
+    assert!(apply(&mut upgraded, &commands).unwrap_err().text().contains("rebuild the node"));
 }
 
 #[test]
@@ -168,14 +168,16 @@ fn an_older_version_halts_at_the_raise_and_rejects_later_snapshots() {
     let by_log = apply(&mut machine::<1>(), &[raise(2)]).unwrap_err();
     let by_snapshot = machine::<1>().restore(Slot(1), &mut &snapshot(&new)[..]).unwrap_err();
     assert_eq!(by_log, by_snapshot);
-    assert!(by_log.0.contains("version 2 of the service, and this node runs version 1"), "{by_log}");
+    assert!(by_log.text().contains("version 2 of the service, and this node runs version 1"), "{by_log}");
 }
 
 #[test]
 fn the_log_of_a_service_without_sessions_is_not_silently_dropped() {
     let mut machine = machine::<1>();
     let foreign = encode_command(&()).unwrap();
-    assert!(apply(&mut machine, std::slice::from_ref(&foreign)).unwrap_err().0.contains("without a session"));
+    assert!(
+        apply(&mut machine, std::slice::from_ref(&foreign)).unwrap_err().text().contains("without a session")
+    );
     assert_eq!(apply(&mut machine, &[raise(1), foreign]).unwrap()[1], Answer::Malformed.encode());
 }
 

@@ -52,7 +52,7 @@ impl Watchers {
     pub(super) fn subscribe(&self, topic: Option<Topic>) -> Result<Subscription<'_>, Error> {
         let mut table = lock(&self.table);
         if table.count == MAX_WATCHES {
-            return Err(Error::Rejected(format!(
+            return Err(Error::rejected(format!(
                 "{MAX_WATCHES} watches and feeds already wait at this replica; share them, or shard the service"
             )));
         }

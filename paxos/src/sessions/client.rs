@@ -436,7 +436,7 @@ impl<P: Proposer> Inner<P> {
             (at + 1..=at + count).find(|at| self.proposers[at % count].node() == Some(leader))
         });
         // Only the first of several failed calls advances the cursor. Overload is no reason to switch.
-        if !matches!(error, ProposeError::Overloaded { .. }) {
+        if !matches!(error, ProposeError::Overloaded { .. } | ProposeError::Deferred) {
             let to = hinted.unwrap_or(at + 1);
             let _ = self.cursor.compare_exchange(at, to, Relaxed, Relaxed);
         }
@@ -447,6 +447,8 @@ impl<P: Proposer> Inner<P> {
 pub(super) async fn back_off(attempt: u32, error: &ProposeError, deadline: Instant) {
     let wait = match error {
         ProposeError::Overloaded { retry_after } => *retry_after,
+        // Activating a version takes one commit.
+        ProposeError::Deferred => Duration::from_millis(4),
         _ => Duration::from_millis(5 << attempt.min(5)),
     };
     // A remote node may ask for any duration.

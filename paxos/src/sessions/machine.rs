@@ -297,7 +297,7 @@ impl<M: StateMachine> Sessions<M> {
         let commands = &self.commands[queued];
         self.machine.apply(Chosen { upto, commands }, &mut self.inner_replies)?;
         if self.inner_replies.len() != commands.len() || self.machine.applied() != upto {
-            return Err(MachineError(format!(
+            return Err(MachineError::new(format!(
                 "the machine wrapped in Sessions gave {} replies to {} commands and has applied {} instead \
                  of {upto}",
                 self.inner_replies.len(),

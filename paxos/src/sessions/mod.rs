@@ -79,7 +79,7 @@ mod wire;
 pub use self::batcher::{Batcher, Link, Outcomes};
 
 #[cfg(feature = "runtime")]
-pub(crate) use self::{batcher::DEFERRED, wire::BARE};
+pub(crate) use self::wire::BARE;
 #[cfg(feature = "runtime")]
 pub use self::{
     client::{ClientOptions, SessionClient, SessionError},

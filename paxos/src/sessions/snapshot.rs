@@ -126,7 +126,8 @@ impl SnapshotSource for Frozen {
 
 /// Reads the encoded tables, and leaves `from` where the machine's own snapshot begins.
 fn read_encoded(from: &mut dyn Read) -> Result<Vec<u8>, MachineError> {
-    let cannot_read = |error: io::Error| MachineError(format!("cannot read the sessions' snapshot: {error}"));
+    let cannot_read =
+        |error: io::Error| MachineError::new(format!("cannot read the sessions' snapshot: {error}"));
     let mut header = [0; 4 + 1 + 8];
     from.read_exact(&mut header).map_err(cannot_read)?;
     let [m0, m1, m2, m3, version, length @ ..] = header;
@@ -137,7 +138,7 @@ fn read_encoded(from: &mut dyn Read) -> Result<Vec<u8>, MachineError> {
         ));
     }
     if version != VERSION {
-        return Err(MachineError(format!(
+        return Err(MachineError::new(format!(
             "the sessions' snapshot has format {version}; this version reads format {VERSION}"
         )));
     }
@@ -173,7 +174,7 @@ impl Tables {
             max_reply_bytes: size(from)?,
         };
         if taken != limits {
-            return Err(MachineError(format!(
+            return Err(MachineError::new(format!(
                 "the snapshot was taken with {taken:?}, but this replica runs with {limits:?}; the limits \
                  must be the same on all replicas"
             )));
@@ -278,7 +279,7 @@ fn ensure(condition: bool, otherwise: &str) -> Result<(), MachineError> {
     if condition {
         return Ok(());
     }
-    Err(MachineError(format!("the sessions' snapshot holds {otherwise}")))
+    Err(MachineError::new(format!("the sessions' snapshot holds {otherwise}")))
 }
 
 fn cut() -> MachineError {

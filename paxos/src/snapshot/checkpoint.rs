@@ -1,6 +1,6 @@
 //! Takes a state machine's checkpoint, and reopens the machine from it.
 
-use alloc::{boxed::Box, format};
+use alloc::boxed::Box;
 use std::io::{self, Read, Write};
 
 use super::{CheckpointStore, SnapshotError, SnapshotHeader};
@@ -70,8 +70,8 @@ pub(crate) fn try_reopen<E: From<SnapshotError> + From<MachineError>>(
     if upto < trimmed {
         return Ok(Some((header, false)));
     }
-    database.reopen(upto, &mut from).map_err(|MachineError(why)| {
-        MachineError(format!("group {group} could not be reopened from its checkpoint at slot {upto}: {why}"))
+    database.reopen(upto, &mut from).map_err(|error| {
+        error.context(format_args!("group {group} could not be reopened from its checkpoint at slot {upto}"))
     })?;
     Ok(Some((header, machine.applied() >= upto)))
 }

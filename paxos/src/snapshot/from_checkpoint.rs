@@ -10,13 +10,7 @@ use crate::{
 #[error(transparent)]
 enum ReopenError {
     Snapshot(#[from] SnapshotError),
-    Machine(MachineError),
-}
-
-impl From<MachineError> for ReopenError {
-    fn from(error: MachineError) -> Self {
-        Self::Machine(error.unmarked())
-    }
+    Machine(#[from] MachineError),
 }
 
 /// Saves the state of a [`Persistent`] machine as a full snapshot, so that the group can start with an
@@ -41,7 +35,7 @@ pub fn save_from_checkpoint(
         ReopenError::Machine(error) => SnapshotError::Source(alloc::format!("{error}")),
     })?;
     let Some(header) = header.filter(|header| header.upto == reaches) else { return Ok(false) };
-    store.save(&header, machine.snapshot().map_err(|error| SnapshotError::Source(error.unmarked().0))?)?;
+    store.save(&header, machine.snapshot().map_err(|error| SnapshotError::Source(error.why))?)?;
     // Verify the snapshot, because the caller will delete the database, which is the only other copy.
     match store.newest(group)?.newest {
         Some(saved) if saved == header => Ok(true),

@@ -7,15 +7,12 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use crate::state_machine::MachineError;
-
 /// Runs `call`, converting a panic into an error that holds `what` and the panic message.
 pub(crate) fn caught<T>(what: &str, call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
         let message = panic.downcast_ref::<&str>().copied();
         let message = message.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-        // The message of an `unwrap` quotes the error, with its marker.
-        MachineError(format!("{what}: {}", message.unwrap_or("no message"))).unmarked().0
+        format!("{what}: {}", message.unwrap_or("no message"))
     })
 }
 

@@ -102,7 +102,7 @@ impl DigestSource for Postponed {
 impl<M: TypedStateMachine> Contents for Frozen<M> {
     fn list(self: Box<Self>, visit: &mut Visit<'_>) -> Result<(), MachineError> {
         codec::list(&self.state, visit)
-            .map_err(|why| MachineError(format!("the state cannot be listed: {why}")))
+            .map_err(|why| MachineError::new(format!("the state cannot be listed: {why}")))
     }
 }
 

@@ -224,7 +224,7 @@ impl<S: Service> Dispatcher<S> {
             Err(why) if !codec::is_value(&command.payload) => Outcome::Err(why.to_string()),
             Err(why) if self.skipped.contains(&command.slot) => Outcome::Err(why.to_string()),
             Err(why) => {
-                return Err(MachineError(format!(
+                return Err(MachineError::new(format!(
                     "slot {slot} holds a command that this version of the service cannot read ({why}): \
                      start a version that can; if none exists, skip it with the subcommand `skip`, or `Group::skip`",
                     slot = command.slot

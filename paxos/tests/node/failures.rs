@@ -106,9 +106,9 @@ async fn a_failed_disk_halts_its_node_and_no_other() {
 
         let group = cluster.group(leader);
         let later = group.propose(text("later")).await.unwrap_err();
-        assert_eq!(later, ProposeError::Stopped(halted.clone()));
+        assert_eq!(later, ProposeError::Stopped(halted.as_str().into()));
         let read = group.query(Read::Stale { at_least: Slot::ZERO }, Bytes::new()).await.unwrap_err();
-        assert_eq!(read, ReadError::Stopped(halted.clone()));
+        assert_eq!(read, ReadError::Stopped(halted.as_str().into()));
         assert_eq!(group.status().await.halted.as_ref(), Some(&halted));
         assert!(!group.is_leader());
         let refused = cluster.nodes[&leader].add_group(GroupId(9), members(1..=3), List::default()).await;
@@ -177,7 +177,7 @@ async fn a_machine_that_fails_halts_its_group_only() {
         assert_eq!(faulty.propose(text(command)).await, Err(ProposeError::Unknown), "the command was chosen");
         let why = faulty.status().await.halted.unwrap();
         assert!(why.contains(&format!("asked to {command}")), "{why}");
-        assert_eq!(faulty.propose(text("more")).await, Err(ProposeError::Stopped(why.clone())));
+        assert_eq!(faulty.propose(text("more")).await, Err(ProposeError::Stopped(why.as_str().into())));
         assert_eq!(well.propose(text("fine")).await.unwrap(), "1");
         assert_eq!(well.halted(), None);
         assert!(node.prometheus().contains("paxos_group_halted{group=\"1\"} 1"));
@@ -194,11 +194,11 @@ async fn a_halted_group_returns_its_reason_to_every_request() {
     group.propose(text("fail")).await.unwrap_err();
     let why = group.status().await.halted.unwrap();
     for _ in 0..1_100 {
-        assert_eq!(group.propose(text("x")).await, Err(ProposeError::Stopped(why.clone())));
+        assert_eq!(group.propose(text("x")).await, Err(ProposeError::Stopped(why.as_str().into())));
         let batch = group.propose_all(vec![text("x"); 2], None).await;
-        assert!(batch.iter().all(|outcome| *outcome == Err(ProposeError::Stopped(why.clone()))));
+        assert!(batch.iter().all(|outcome| *outcome == Err(ProposeError::Stopped(why.as_str().into()))));
         let read = group.query(Read::Linearizable, Bytes::new()).await;
-        assert_eq!(read, Err(ReadError::Stopped(why.clone())));
+        assert_eq!(read, Err(ReadError::Stopped(why.as_str().into())));
         let transferred = group.transfer_leadership(paxos::NodeId(1)).await;
         assert!(
             matches!(&transferred, Err(TransferError::Stopped(reason)) if *reason == why),

@@ -194,7 +194,7 @@ async fn a_read_expires_while_it_waits_for_a_thread_but_not_while_it_runs() {
         let scans: Vec<_> = (0..threads).map(|_| group.query(STALE, text("scan"))).collect();
         database.until_scans_run(threads).await;
 
-        assert_eq!(group.query(STALE, text("get")).await, Err(ReadError::Expired));
+        assert_eq!(group.query(STALE, text("get")).await, Err(ReadError::ReadersBusy));
         database.finish_scans();
         for scan in scans {
             assert_eq!(scan.await.unwrap(), "a");

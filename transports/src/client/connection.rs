@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{NodeId, service::Cursor};
+use paxos::{NodeId, Reason, service::Cursor};
 use serde_bytes::ByteBuf;
 use tokio::{
     io::AsyncWriteExt,
@@ -66,7 +66,7 @@ pub(super) struct Connection {
     /// The session's window bounds them.
     proposals: mpsc::UnboundedSender<Unsent>,
     /// Why new requests should go to another node.
-    failure: watch::Sender<Option<String>>,
+    failure: watch::Sender<Option<Reason>>,
 }
 
 type Responses = oneshot::Receiver<Vec<Outcome>>;
@@ -251,8 +251,8 @@ impl Connection {
         (Unsent { id, request: request(id), count, responder }, response)
     }
 
-    /// Directs new requests to another node. Requests in flight continue. `why` may end in the code of a cause.
-    pub(super) fn abandon(&self, why: String) {
+    /// Directs new requests to another node. Requests in flight continue.
+    pub(super) fn abandon(&self, why: Reason) {
         // A later reason would only quote the first.
         self.failure.send_modify(|failure| _ = failure.get_or_insert(why));
     }
@@ -262,7 +262,7 @@ impl Connection {
     }
 
     /// Waits until the connection breaks or is abandoned, and returns the reason.
-    pub(super) async fn failed(&self) -> String {
+    pub(super) async fn failed(&self) -> Reason {
         let mut failure = self.failure.subscribe();
         failure.wait_for(Option::is_some).await.ok().and_then(|why| why.clone()).unwrap_or_default()
     }
@@ -327,7 +327,7 @@ struct Task {
     in_flight: Mutex<BTreeMap<u64, Pending>>,
     max_response_bytes: usize,
     view: watch::Sender<View>,
-    failure: watch::Sender<Option<String>>,
+    failure: watch::Sender<Option<Reason>>,
 }
 
 impl Task {
@@ -339,7 +339,7 @@ impl Task {
                 Err(error) => error,
             },
         };
-        self.failure.send_replace(Some(error.to_string()));
+        self.failure.send_replace(Some(error.to_string().into()));
         // Queued requests were never sent, so they were not executed. Dropping `in_flight` reports an unknown
         // outcome for those that were sent.
         queue.close();

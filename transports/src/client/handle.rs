@@ -5,7 +5,7 @@ use std::{fmt, future::ready, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
-    NodeId, ProposeError, Read, ReadError, cause,
+    NodeId, ProposeError, Read, ReadError, Reason,
     service::{self, Cursor, Endpoint, Handle, LeaderHistory, UnavailableCause},
     sessions::{Batcher, Link, Outcomes, SessionError},
     transport::Peer,
@@ -67,11 +67,7 @@ impl Client {
             return Err(ConnectError("no seed address was given".into()));
         }
         let client = Self::spawn(config);
-        client
-            .remote
-            .connection(client.deadline)
-            .await
-            .map_err(|why| ConnectError(cause::text(&why).into()))?;
+        client.remote.connection(client.deadline).await.map_err(|why| ConnectError(why.into()))?;
         Ok(client)
     }
 
@@ -112,7 +108,7 @@ impl Client {
     /// deadline, the error of the last attempt is returned.
     pub async fn query(&self, read: Read, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
         self.ask(read, &query.into()).await.map_err(|failure| match failure {
-            ReadFailure::Error(error) => error.expired_if_busy(),
+            ReadFailure::Error(error) => error,
             ReadFailure::Late(_) => ReadError::Expired,
         })
     }
@@ -234,7 +230,7 @@ impl From<ReadError> for ReadFailure {
 fn abandon(connection: &Connection, error: service::Error) {
     connection.abandon(match error {
         service::Error::Unavailable(why) => why,
-        error => cause::write(None, error.to_string()),
+        error => error.to_string().into(),
     });
 }
 
@@ -262,7 +258,7 @@ impl Remote {
     }
 
     /// Waits up to `limit` for a usable connection.
-    async fn connection(&self, limit: Duration) -> Result<Arc<Connection>, String> {
+    async fn connection(&self, limit: Duration) -> Result<Arc<Connection>, Reason> {
         let mut route = self.0.clone();
         let _ = timeout(limit, route.wait_for(|route| route.usable().is_some())).await;
         route.borrow().connection.clone()
@@ -290,7 +286,7 @@ impl Link for Routed {
             {
                 // The reason appears in the errors of other calls, which were never sent.
                 match failure {
-                    Failure::Unknown => connection.abandon(cause::unavailable(
+                    Failure::Unknown => connection.abandon(Reason::unavailable(
                         UnavailableCause::NoLeader,
                         "it has not answered in time",
                     )),

@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use paxos::{
-    ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Slot,
-    cause::{self, Code},
+    ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Reason, Slot,
     service::{Cursor, UnavailableCause},
 };
 use serde::{Deserialize, Serialize};
@@ -137,7 +136,7 @@ pub(super) enum Response {
     Done {
         id: u64,
         result: Result<ByteBuf, Failure>,
-        /// See [`Failure::detach_cause`].
+        /// See [`Failure::cause`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<String>,
     },
@@ -154,14 +153,14 @@ pub(super) enum Response {
 }
 
 impl Response {
-    pub(super) fn done(id: u64, mut result: Result<ByteBuf, Failure>) -> Self {
-        let cause = result.as_mut().err().and_then(Failure::detach_cause);
-        Self::Done { id, result, cause }
+    pub(super) fn done(id: u64, result: Result<ByteBuf, Failure>) -> Self {
+        let cause = result.as_ref().err().and_then(Failure::cause);
+        Self::Done { id, result: result.map_err(Failure::into_wire), cause }
     }
 
-    pub(super) fn watched(id: u64, mut result: Result<(ByteBuf, Cursor), Failure>) -> Self {
-        let cause = result.as_mut().err().and_then(Failure::detach_cause);
-        Self::Watched { id, result, cause }
+    pub(super) fn watched(id: u64, result: Result<(ByteBuf, Cursor), Failure>) -> Self {
+        let cause = result.as_ref().err().and_then(Failure::cause);
+        Self::Watched { id, result: result.map_err(Failure::into_wire), cause }
     }
 
     /// The responses to a request, each with at most `max_bytes` of replies. A single outcome is always a `Done`.
@@ -234,52 +233,85 @@ pub(super) enum Failure {
     },
     Expired,
     Leaving,
-    Stopped(String),
+    Stopped(#[serde(with = "text_only")] Reason),
     /// The command is invalid, or the query failed.
-    Rejected(String),
+    Rejected(#[serde(with = "text_only")] Reason),
     /// The request was never sent. Only the client produces this.
-    Unreachable(String),
+    Unreachable(#[serde(with = "text_only")] Reason),
     Unknown,
+    /// Sent as `Expired` with a cause.
+    #[serde(skip)]
+    ReadersBusy,
+    /// Sent as `Overloaded` with a cause.
+    #[serde(skip)]
+    Deferred,
+}
+
+/// The cause of a [`Failure::Stopped`] that has no other.
+const STOPPED: &str = "stopped";
+const READERS_BUSY: &str = "readers-busy";
+const DEFERRED: &str = "deferred";
+/// Release 0.2.6 neither sends nor reads [`DEFERRED`], and recognizes a deferral by this delay. A group never asks for so short
+/// a one.
+const DEFERRED_DELAY: Duration = Duration::from_millis(4);
+
+/// A [`Reason`] is sent as a string, and its cause in another field.
+mod text_only {
+    use paxos::Reason;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(reason: &Reason, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(reason)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Reason, D::Error> {
+        String::deserialize(deserializer).map(Reason::from)
+    }
 }
 
 impl Failure {
     /// Whether the same request may succeed on another node.
     pub(super) const fn calls_for_failover(&self) -> bool {
-        !matches!(self, Self::Overloaded { .. } | Self::TooLarge { .. } | Self::Rejected(_))
+        !matches!(self, Self::Overloaded { .. } | Self::Deferred | Self::TooLarge { .. } | Self::Rejected(_))
     }
 
-    /// Removes the code from a string, and returns its name. That has a field of its own, so that a client which knows no
-    /// codes shows none, and the text of a node which knows none cannot imitate one.
+    /// The name of the cause. It has a field of its own, which a client that does not know the name ignores.
     #[cold]
-    fn detach_cause(&mut self) -> Option<String> {
-        let (why, usual) = match self {
-            Self::Stopped(why) => (why, Some(Code::Unavailable(UnavailableCause::Stopped))),
-            Self::Rejected(why) => (why, None),
-            _ => return None,
+    fn cause(&self) -> Option<String> {
+        let name = match self {
+            Self::Stopped(why) => why.code().or(Some(STOPPED)),
+            Self::Rejected(why) => why.code(),
+            Self::ReadersBusy => Some(READERS_BUSY),
+            Self::Deferred => Some(DEFERRED),
+            _ => None,
         };
-        let (code, text) = cause::read(why);
-        why.truncate(text.len());
-        if code == Some(Code::Unavailable(UnavailableCause::ReadersBusy)) {
-            *self = Self::Expired;
-        }
-        code.or(usual).map(|code| code.name().into())
+        name.map(String::from)
     }
 
-    /// Undoes [`detach_cause`](Self::detach_cause).
+    /// The variant that every client knows.
+    #[cold]
+    fn into_wire(self) -> Self {
+        match self {
+            Self::ReadersBusy => Self::Expired,
+            Self::Deferred => Self::Overloaded { retry_after: DEFERRED_DELAY },
+            failure => failure,
+        }
+    }
+
+    /// The failure that was sent as `self`, with this [`cause`](Self::cause).
     #[cold]
     pub(super) fn with_cause(self, name: Option<&str>) -> Self {
-        match (self, name.and_then(Code::named)) {
-            (Self::Expired, Some(Code::Unavailable(UnavailableCause::ReadersBusy))) => {
-                ReadError::readers_busy().into()
+        match (self, name) {
+            (Self::Expired, Some(READERS_BUSY)) => Self::ReadersBusy,
+            (Self::Overloaded { .. }, Some(DEFERRED))
+            | (Self::Overloaded { retry_after: DEFERRED_DELAY }, None) => Self::Deferred,
+            (Self::Stopped(why), Some(STOPPED)) => Self::Stopped(why),
+            (Self::Stopped(why), name) => {
+                let why = Reason::from_code(name, why);
+                let cause = why.unavailable_cause().unwrap_or(UnavailableCause::Other);
+                Self::Stopped(Reason::unavailable(cause, why))
             }
-            (Self::Stopped(why), Some(Code::Unavailable(UnavailableCause::Stopped))) => {
-                Self::Stopped(cause::write(None, why))
-            }
-            (Self::Stopped(why), Some(Code::Unavailable(cause))) => {
-                Self::Stopped(cause::unavailable(cause, why))
-            }
-            (Self::Stopped(why), _) => Self::Stopped(cause::unavailable(UnavailableCause::Other, why)),
-            (Self::Rejected(why), code) => Self::Rejected(cause::write(code, why)),
+            (Self::Rejected(why), name) => Self::Rejected(Reason::from_code(name, why)),
             (failure, _) => failure,
         }
     }
@@ -305,28 +337,34 @@ macro_rules! convert {
 convert!(ProposeError => Failure {
     ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
     ProposeError::Leaving => Self::Leaving,
-    ProposeError::Invalid(why) => Self::Rejected(cause::write(None, why)),
-    other if other.is_definite() => Self::Stopped(other.to_string()),
+    ProposeError::Invalid(why) => Self::Rejected(why.into()),
+    ProposeError::Deferred => Self::Deferred,
+    other if other.is_definite() => Self::Stopped(other.to_string().into()),
     _ => Self::Unknown,
 });
 
 convert!(Failure => ProposeError {
     Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
     Failure::Leaving => Self::Leaving,
-    Failure::Rejected(why) => Self::Invalid(cause::text(&why).into()),
+    Failure::Rejected(why) => Self::Invalid(why.into()),
+    Failure::Deferred => Self::Deferred,
+    Failure::ReadersBusy => Self::Expired,
     Failure::Unreachable(why) => Self::Unreachable(why),
     Failure::Unknown => Self::Unknown,
 });
 
 convert!(ReadError => Failure {
     ReadError::Left => Self::Leaving,
+    ReadError::ReadersBusy => Self::ReadersBusy,
     ReadError::Failed(why) => Self::Rejected(why),
-    other => Self::Stopped(other.to_string()),
+    other => Self::Stopped(other.to_string().into()),
 });
 
 convert!(Failure => ReadError {
     Failure::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
     Failure::Leaving => Self::Left,
+    Failure::ReadersBusy => Self::ReadersBusy,
+    Failure::Deferred => Self::Overloaded { retry_after: DEFERRED_DELAY },
     Failure::Rejected(why) => Self::Failed(why),
     Failure::Unreachable(why) => Self::Unreachable(why),
     Failure::Unknown => Self::Unreachable("the connection broke before the answer arrived".into()),
@@ -365,10 +403,31 @@ mod tests {
         assert!(matches!(Response::all(7, vec![Ok(Bytes::new())], 10)[..], [Response::Done { .. }]));
     }
 
-    /// `Response` as a node or client without causes declares it.
-    #[derive(Serialize, Deserialize)]
-    enum Earlier {
-        Done { id: u64, result: Result<ByteBuf, Failure> },
+    /// `Response` as release 0.2.6 declares it.
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Released {
+        Done {
+            id: u64,
+            result: Result<ByteBuf, ReleasedFailure>,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            cause: Option<String>,
+        },
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum ReleasedFailure {
+        Overloaded { retry_after: Duration },
+        Expired,
+        Stopped(String),
+        Rejected(String),
+    }
+
+    fn released(failure: ReleasedFailure, cause: Option<&str>) -> Released {
+        Released::Done { id: 1, result: Err(failure), cause: cause.map(String::from) }
+    }
+
+    fn overloaded(millis: u64) -> ReleasedFailure {
+        ReleasedFailure::Overloaded { retry_after: Duration::from_millis(millis) }
     }
 
     fn transmit<T: serde::de::DeserializeOwned>(message: &impl Serialize) -> T {
@@ -377,31 +436,73 @@ mod tests {
         ciborium::from_reader(&bytes[..]).unwrap()
     }
 
-    #[test]
-    fn a_client_without_causes_receives_the_same_variants_and_no_code() {
-        let standby = ReadError::Stopped(cause::unavailable(UnavailableCause::Standby, "why"));
-        let panic = ReadError::Failed(cause::write(Some(Code::Internal), "why"));
-        for (sent, expected) in [
-            (standby, ReadError::Stopped("why".into())),
-            (panic, ReadError::Failed("why".into())),
-            (ReadError::readers_busy(), ReadError::Expired),
-        ] {
-            let Earlier::Done { result, .. } = transmit(&Response::done(1, Err(sent.into())));
-            assert_eq!(ReadError::from(result.unwrap_err()), expected);
+    fn send(error: impl Into<Failure>) -> Released {
+        transmit(&Response::done(1, Err(error.into())))
+    }
+
+    fn receive<E: From<Failure>>(response: &Released) -> E {
+        match transmit(response) {
+            Response::Done { result: Err(failure), cause, .. } => failure.with_cause(cause.as_deref()).into(),
+            other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn the_text_of_a_node_without_causes_never_counts_as_a_code() {
-        let receive = |failure| match transmit(&Earlier::Done { id: 1, result: Err(failure) }) {
-            Response::Done { result: Err(failure), cause, .. } => {
-                paxos::service::Error::from(ReadError::from(failure.with_cause(cause.as_deref())))
-            }
-            other => panic!("{other:?}"),
-        };
-        let stopped = receive(Failure::Stopped(cause::unavailable(UnavailableCause::Standby, "quoted")));
-        assert_eq!(stopped.unavailable_cause(), Some(UnavailableCause::Other));
-        assert!(!receive(Failure::Rejected(cause::write(Some(Code::Internal), "quoted"))).is_internal());
+    fn the_cause_of_a_read_is_sent_and_received_as_in_the_last_release() {
+        use UnavailableCause as Cause;
+        let causes = [
+            (Cause::Overloaded, "overloaded"),
+            (Cause::NoLeader, "no-leader"),
+            (Cause::TimedOut, "timed-out"),
+            (Cause::Withheld, "withheld"),
+            (Cause::Standby, "standby"),
+            (Cause::Waiting, "waiting"),
+            (Cause::Paused, "paused"),
+            (Cause::Removed, "removed"),
+            (Cause::Unreachable, "unreachable"),
+            (Cause::TooManyKeys, "too-many-keys"),
+            (Cause::Other, "other"),
+        ];
+        let stopped = |name| released(ReleasedFailure::Stopped("why".into()), Some(name));
+        let rejected = |name| released(ReleasedFailure::Rejected("why".into()), name);
+        let refusals = causes
+            .map(|(cause, name)| (ReadError::Stopped(Reason::unavailable(cause, "why")), stopped(name)));
+        let others = [
+            (ReadError::Stopped("why".into()), stopped("stopped")),
+            (ReadError::Failed("why".into()), rejected(None)),
+            (ReadError::Failed(Reason::from_code(Some("internal"), "why")), rejected(Some("internal"))),
+            (ReadError::Expired, released(ReleasedFailure::Expired, None)),
+            (ReadError::ReadersBusy, released(ReleasedFailure::Expired, Some("readers-busy"))),
+        ];
+        for (error, response) in refusals.into_iter().chain(others) {
+            assert_eq!(receive::<ReadError>(&response), error);
+            assert_eq!(send(error), response);
+        }
+    }
+
+    #[test]
+    fn a_deferral_differs_from_overload_for_the_last_release_too() {
+        assert_eq!(send(ProposeError::Deferred), released(overloaded(4), Some("deferred")));
+        let overload = ProposeError::Overloaded { retry_after: Duration::from_millis(5) };
+        for (response, error) in [
+            (released(overloaded(4), None), ProposeError::Deferred),
+            (released(overloaded(5), Some("deferred")), ProposeError::Deferred),
+            (released(overloaded(5), None), overload),
+        ] {
+            assert_eq!(receive::<ProposeError>(&response), error);
+        }
+    }
+
+    #[test]
+    fn neither_a_text_nor_an_unknown_name_counts_as_a_cause() {
+        let receive =
+            |failure, name| paxos::service::Error::from(receive::<ReadError>(&released(failure, name)));
+        for name in [None, Some("of-a-later-release")] {
+            let stopped = receive(ReleasedFailure::Stopped("quoted [paxos:standby]".into()), name);
+            assert_eq!(stopped.unavailable_cause(), Some(UnavailableCause::Other));
+            let rejected = receive(ReleasedFailure::Rejected("quoted [paxos:internal]".into()), name);
+            assert!(!rejected.is_internal() && rejected.to_string().ends_with("quoted [paxos:internal]"));
+        }
     }
 
     #[test]

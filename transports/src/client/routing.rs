@@ -7,7 +7,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use paxos::{
-    NodeId, cause,
+    NodeId, Reason,
     service::{LeaderHistory, UnavailableCause},
 };
 use tokio::{
@@ -29,8 +29,8 @@ const MAX_LEADER_BACKOFF: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Route {
-    /// The current connection, or the error that prevents one. Its text may end in the code of a [`cause`].
-    pub(super) connection: Result<Arc<Connection>, String>,
+    /// The current connection, or the error that prevents one.
+    pub(super) connection: Result<Arc<Connection>, Reason>,
     pub(super) members: Vec<(NodeId, String)>,
     membership_version: u64,
 }
@@ -47,7 +47,7 @@ impl Route {
 
 /// Starts the routing task. It ends when the last receiver is dropped.
 pub(super) fn spawn(config: ClientConfig, leaders: Arc<LeaderHistory>) -> watch::Receiver<Route> {
-    let connection = Err(format!("no response from {}", config.seeds.join(", ")));
+    let connection = Err(format!("no response from {}", config.seeds.join(", ")).into());
     let (route, receiver) = watch::channel(Route { connection, members: Vec::new(), membership_version: 0 });
     let router = Router { config: Arc::new(config), route, leaders };
     tokio::spawn(async move {
@@ -77,15 +77,14 @@ impl Router {
                     if since.elapsed() > MAX_BACKOFF {
                         backoff.reset();
                     }
-                    format!("{}: {why}", last_failed.insert(address))
+                    why.context(last_failed.insert(address))
                 }
                 Err(why) => {
                     self.leaders.note(false);
-                    // It quotes the nodes' refusals.
-                    cause::write(None, why)
+                    why.into()
                 }
             };
-            debug!(group = %self.config.group, "client is reconnecting: {}", cause::text(&why));
+            debug!(group = %self.config.group, "client is reconnecting: {why}");
             self.route.send_modify(|route| route.connection = Err(why));
             sleep(backoff.next()).await;
         }
@@ -131,14 +130,14 @@ impl Router {
 
     /// Routes requests to `connection` and then to each new leader, until the current node fails. Returns
     /// that node's address and the reason.
-    async fn follow_leader(&self, connection: Connection) -> (String, String) {
+    async fn follow_leader(&self, connection: Connection) -> (String, Reason) {
         let mut connection = Arc::new(connection);
         let mut views = connection.view.clone();
         let why = loop {
             let view = views.borrow_and_update().clone();
             self.learn_members(&view);
             if view.address_of(view.node).is_none() {
-                break format!("node {} is not a member of the group", view.node);
+                break format!("node {} is not a member of the group", view.node).into();
             }
             self.leaders.note(view.leader.is_some());
             self.route.send_modify(|route| route.connection = Ok(connection.clone()));
@@ -151,7 +150,7 @@ impl Router {
                 leader = self.connect_to_leader(&view) => leader,
             };
             let Some(leader) = leader else {
-                break cause::unavailable(
+                break Reason::unavailable(
                     UnavailableCause::NoLeader,
                     format!("node {} knows no leader", view.node),
                 );

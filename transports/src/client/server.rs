@@ -463,7 +463,7 @@ impl Service {
         let payload = payloads.pop().unwrap_or_default();
         let answer = match &self.query {
             Some(query) => Either::Left(query(read, payload)),
-            None => Either::Right(self.group.query_with_cause(read, payload)),
+            None => Either::Right(self.group.query(read, payload)),
         };
         Either::Right(answer.map(move |answer| match answer {
             Ok(answer) if answer.len() > max => vec![Err(Failure::TooLarge { bytes: answer.len(), max })],

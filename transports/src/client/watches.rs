@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    cause,
+    Reason,
     service::{Cursor, Endpoint, Error, UnavailableCause},
 };
 use serde_bytes::ByteBuf;
@@ -154,9 +154,8 @@ fn failure_of(error: &Error) -> Failure {
         (_, Some(UnavailableCause::Overloaded)) => {
             Failure::Overloaded { retry_after: Duration::from_secs(1) }
         }
-        (Error::Unavailable(why), Some(cause)) => {
-            Failure::Stopped(cause::unavailable(cause, cause::text(why)))
-        }
+        (_, Some(UnavailableCause::ReadersBusy)) => Failure::ReadersBusy,
+        (Error::Unavailable(why), Some(cause)) => Failure::Stopped(Reason::unavailable(cause, why.clone())),
         _ => Failure::Unknown,
     }
 }

@@ -59,7 +59,7 @@ fn flip_needle(path: &Path) {
 fn assert_damaged(replica: &mut Replica) {
     replica.try_ask(NEEDLE).unwrap_err();
     assert!(replica.database.damage().unwrap().contains("does not match its checksum"));
-    let halt = replica.try_apply(&[command([Step::Try(NEEDLE.into())])]).unwrap_err().0;
+    let halt = replica.try_apply(&[command([Step::Try(NEEDLE.into())])]).unwrap_err().text().to_owned();
     assert!(halt.contains("/db: ") && halt.contains("does not match its checksum"), "{halt}");
     let backup = block_on(replica.database.backup(replica.path("backup")));
     assert_eq!(backup.unwrap_err().kind(), io::ErrorKind::InvalidData);
@@ -253,7 +253,7 @@ fn a_full_disk_leaves_the_checksums_right_whichever_file_cannot_grow() {
         wal.write_all_at(&vec![0; 3 << 20], wal.metadata().unwrap().len()).unwrap();
         disk.fill();
         let write = |key| command([run(&format!("REPLACE INTO t VALUES ({key}, zeroblob({bytes}))"))]);
-        let error = replica.try_apply(&[write(1)]).unwrap_err().0;
+        let error = replica.try_apply(&[write(1)]).unwrap_err().text().to_owned();
         assert!(error.contains(failure), "{error}");
         disk.free();
         replica.machine = Sessions::new(replica.machine.into_machine());

@@ -267,6 +267,32 @@ async fn a_timed_migration_gives_all_replicas_the_time_of_its_proposer() {
 }
 
 #[tokio::test]
+async fn the_words_of_a_script_decide_neither_its_rules_nor_the_advice() {
+    struct Worded;
+
+    impl SqlService for Worded {
+        like_shell!();
+
+        // Only the later rules accept `random()`.
+        const MIGRATIONS: &[&str] =
+            &["CREATE TABLE set_time AS SELECT random() AS v", "UPDATE t SET v = unixepoch()"];
+    }
+
+    let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
+    cluster.stop(3).await;
+    let (machine, database) =
+        sql::open::<Worded>(cluster.path(3, "state").join("db"), Options::default()).unwrap();
+    let node = cluster.spawn(3).await;
+    let group = node.join_group(GROUP, machine).await.unwrap();
+    let error = database.migrate(&group).await.unwrap_err();
+    assert!(
+        matches!(&error, MigrationError::Failed { version: 2, reason } if reason.contains("migrate_at")),
+        "{error}"
+    );
+    cluster.nodes.insert(3, (node, group));
+}
+
+#[tokio::test]
 async fn the_first_upgraded_node_migrates_all_replicas_exactly_once() {
     let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
     for (id, value) in [(3, 201), (2, 202)] {

@@ -69,7 +69,7 @@ pub(super) fn a_damaged_full_text_index_halts_the_replica() {
     let garble = "UPDATE search_data SET block = x'0000ffff' WHERE id > 10";
     let mut replica = replica.reopen_unnoticed(|path| _ = sqlite(path, garble));
     let error = replica.try_apply(&[command([Step::Try("SELECT body FROM search('index')".into())])]);
-    let error = error.unwrap_err().0;
+    let error = error.unwrap_err().text().to_owned();
     assert!(error.contains("code: 267") && error.contains("search"), "{error}");
 }
 
@@ -83,7 +83,7 @@ pub(super) fn a_full_disk_halts_the_replica_even_if_a_table_has_used_its_largest
     (replica.machine, replica.database) = sql::import(disk.path().join("db"), options).unwrap();
     let fill = Step::Try("INSERT INTO t VALUES (1, zeroblob(8000000))".into());
     let error = replica.try_apply(&[command([fill])]).unwrap_err();
-    assert!(error.0.contains("disk is full"), "{error}");
+    assert!(error.text().contains("disk is full"), "{error}");
 }
 
 #[test]
@@ -144,7 +144,7 @@ pub(super) fn a_command_that_never_ends_halts_the_replica_without_being_applied(
             _ => options.max_result_bytes = 1 << 20,
         }
         let mut replica = Replica::import(TABLE).reopen_with(options, |_| ());
-        let error = replica.try_apply(&[payload]).unwrap_err().0;
+        let error = replica.try_apply(&[payload]).unwrap_err().text().to_owned();
         assert!(error.starts_with("slot 1: ") && error.contains(option), "{error}");
         let mut replica = replica.reopen(|_| ());
         assert_eq!(replica.machine.machine().applied(), Slot::ZERO);

@@ -87,7 +87,7 @@ fn a_timed_migration_reads_its_time_and_halts_a_release_that_does_not_know_it() 
     assert_eq!(replica.ask("SELECT v FROM t"), "2023-11-14 22:13:20");
     // Release 0.2.1 gives it to its dispatcher.
     let old = Dispatcher::<SqlMachine<Shell>>::new().apply(&bare(1, timed), |_| unreachable!());
-    assert!(old.unwrap_err().0.contains("cannot read"));
+    assert!(old.unwrap_err().text().contains("cannot read"));
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn functions_and_collations_work_in_commands_queries_indexes_and_copies() {
 
     let crash = [bare(2, command([Step::Try("SELECT crash()".into())]))];
     let error = machine.apply(Chosen { upto: Slot(2), commands: &crash }, &mut replies).unwrap_err();
-    assert!(error.0.contains("panicked"), "{error}");
+    assert!(error.text().contains("panicked"), "{error}");
 }
 
 #[test]

@@ -118,7 +118,7 @@ fn a_damaged_snapshot_is_not_installed() {
     let directory = tempfile::tempdir().unwrap();
     let mut target = super::sql::open(directory.path());
     let error = target.restore(Slot(2), &mut &*snapshot).unwrap_err();
-    assert!(error.0.contains("the peer's snapshot is unusable"), "{error}");
+    assert!(error.text().contains("the peer's snapshot is unusable"), "{error}");
     assert_eq!(target.applied(), Slot::ZERO);
 }
 

@@ -237,7 +237,8 @@ impl Replica {
     }
 
     pub(super) fn try_ask(&self, sql: &str) -> Result<String, String> {
-        let answer = self.machine.try_query(encode_query(&sql).unwrap()).map_err(|error| error.0)?;
+        let answer =
+            self.machine.try_query(encode_query(&sql).unwrap()).map_err(|error| error.text().to_owned())?;
         Ok(decode_reply(&answer).unwrap())
     }
 
@@ -347,7 +348,7 @@ pub(super) fn a_damaged_file_halts_the_replica_even_if_the_command_ignores_the_e
     fs::write(&path, bytes).unwrap();
     replica.machine = sql::open(&path, Options::default()).unwrap().0;
     let error = replica.try_apply(&[command([Step::Try("SELECT v FROM t".into())])]).unwrap_err();
-    assert!(error.0.contains("checksum") && error.0.contains(path.to_str().unwrap()), "{error}");
+    assert!(error.text().contains("checksum") && error.text().contains(path.to_str().unwrap()), "{error}");
     assert_eq!(replica.machine.machine().applied(), Slot(2));
 }
 

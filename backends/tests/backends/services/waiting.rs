@@ -129,7 +129,7 @@ fn a_restore_can_be_repeated_wherever_the_disk_has_become_full() {
     disk.fill();
     let attempts = std::iter::repeat_with(|| machine.restore(source.machine.applied(), &mut &*snapshot));
     let failures = attempts.map_while(Result::err).inspect(|error| {
-        assert!(error.0.contains("state is unavailable"), "{error}");
+        assert!(error.text().contains("state is unavailable"), "{error}");
         disk.free_page();
     });
     assert!(failures.count() > 20);

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     admin::protocol::fetch_report,
-    backup::{Header, IS_SHARDED},
+    backup::Header,
     net::{CallError, Client, ErrorCode, explain, redact, with_host},
     program::Result,
 };
@@ -38,11 +38,20 @@ async fn begin(endpoints: &[String], timeout: Duration) -> Result<Begun<'_>> {
     let mut exit = Exit::Error;
     let mut failures = Vec::new();
     for endpoint in endpoints {
-        let error = match begin_part(endpoint, "BEGIN", &[], timeout).await {
+        let mut error = match begin_part(endpoint, "BEGIN", &[], timeout).await {
             Ok((header, client)) => return Ok(Begun::Whole(header, Box::new(client))),
-            Err(error) if error.to_string().contains(IS_SHARDED) => return Ok(Begun::Sharded(endpoint)),
             Err(error) => error,
         };
+        // A node that lacks some groups refuses with a generic error, so its status must say why.
+        if matches!(error, CallError::Reply(_)) && error.code() == Some(ErrorCode::Generic) {
+            match fetch_report(endpoint, None, timeout).await {
+                Ok(status) if status.placement.as_ref().is_some_and(|placement| placement.sharded) => {
+                    return Ok(Begun::Sharded(endpoint));
+                }
+                Err(refusal) if refusal.code() == Some(ErrorCode::NoPerm) => error = refusal,
+                _ => {}
+            }
+        }
         if matches!(error, CallError::Reply(_)) && error.code() == Some(ErrorCode::Unavailable) {
             exit = Exit::NoQuorum;
         }

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     admin::{ClientView, status},
-    backup::{Header, IS_SHARDED},
+    backup::Header,
     cluster::{Cluster, Replica},
     coordinator::{Coordinator, Failure, Job, RequestError, invalid},
     net::{ListenerKind, is_address},
@@ -331,7 +331,9 @@ fn backup_replicas(cluster: &Cluster, args: Args<'_>) -> Result<Vec<Arc<Replica>
     let replica = |group| {
         let replica =
             if cluster.sharding.is_on() { cluster.serving(group) } else { cluster.replicas.get(group) };
-        replica.ok_or_else(|| invalid!("this node has no replica of group {group}: {IS_SHARDED}"))
+        // The command line of release 0.2.6 recognizes these words.
+        let advice = "the cluster is sharded; use 'kvstore backup save'";
+        replica.ok_or_else(|| invalid!("this node has no replica of group {group}: {advice}"))
     };
     (0..count).filter(|group| groups.is_empty() || groups.contains(group)).map(replica).collect()
 }

@@ -2,8 +2,6 @@
 
 use std::{fmt::Display, process::ExitCode};
 
-use paxos::MachineError;
-
 /// The advice for a data directory that another backend has written.
 pub(crate) const CHANGE_BACKEND: &str =
     "to change it, rebuild the node as in paxos/book/operations/backends.md#change-the-backend";
@@ -46,8 +44,7 @@ pub struct Failure {
 impl Failure {
     /// An error that ends the program with `exit`.
     pub fn new(exit: Exit, text: impl Display) -> Self {
-        // The offline tools call a state machine themselves, so no node has removed the markers of its errors.
-        Self { exit, text: MachineError::new(text.to_string()).unmarked().0 }
+        Self { exit, text: text.to_string() }
     }
 
     /// An error with [`Exit::Error`].

@@ -36,7 +36,6 @@ use crate::{
     alarm::AlarmKind,
     host::{
         condition::Condition,
-        fault::Fault,
         health::{self, Health},
         metadata::GroupMetadata,
         store,
@@ -268,7 +267,7 @@ impl Guard {
         self.health.has(health::Cause::Waiting)
     }
 
-    pub(crate) fn begin_wait(&self, slot: Slot, Fault { why, .. }: &Fault) {
+    pub(crate) fn begin_wait(&self, slot: Slot, MachineError { why, .. }: &MachineError) {
         let description = format!("the state machine waits, and continues once this is resolved: {why}");
         self.health.enter(Condition::Waiting, description.clone());
         self.report(Some(Poison { state: PoisonState::Waiting, slot, suspects: Vec::new(), description }));
@@ -294,8 +293,8 @@ impl Guard {
         self: &Arc<Self>,
         commands: &[ApplyCommand],
         is_declared_slow: bool,
-        apply: impl FnOnce() -> Result<(), (Cause, Fault)>,
-    ) -> Result<(), Fault> {
+        apply: impl FnOnce() -> Result<(), (Cause, MachineError)>,
+    ) -> Result<(), MachineError> {
         let is_recorded = |first: &ApplyCommand| {
             is_declared_slow || first.slot <= self.recorded_upto || self.is_stored_exact.load(Relaxed)
         };
@@ -323,7 +322,7 @@ impl Guard {
     }
 
     #[cold]
-    fn fail(&self, commands: &[ApplyCommand], cause: Cause, error: Fault) -> Fault {
+    fn fail(&self, commands: &[ApplyCommand], cause: Cause, error: MachineError) -> MachineError {
         if matches!(error.kind, FaultKind::Outdated | FaultKind::Damaged) {
             // No command is at fault, so the next start must not count this attempt as a failure.
             let mut state = lock(&self.state);
@@ -337,7 +336,7 @@ impl Guard {
     }
 
     /// No peer can repair the damage that the last run has hit, so an operator must be able to skip its command. Blocks.
-    pub(crate) fn blame_command(&self, damage: Fault) -> Fault {
+    pub(crate) fn blame_command(&self, damage: MachineError) -> MachineError {
         let mut state = lock(&self.state);
         let Some((run, commands)) = state.hit_damage.take() else { return damage };
         state.running = Some((run, Duration::ZERO));
@@ -345,14 +344,14 @@ impl Guard {
         self.blame(&commands, Cause::Error, damage)
     }
 
-    fn blame(&self, commands: &[ApplyCommand], cause: Cause, error: Fault) -> Fault {
+    fn blame(&self, commands: &[ApplyCommand], cause: Cause, error: MachineError) -> MachineError {
         // A machine may end a stall with an error, at a timeout of its own.
         let has_stalled = lock(&self.state).running.is_some_and(|(_, took)| took >= STALL);
         let Some(place) = self.record(if has_stalled { Cause::Stall } else { cause }) else { return error };
         let mut state = lock(&self.state);
         state.running = None;
         state.reached = state.reached.max(place.first.previous());
-        let error = Fault { why: format!("{} (while applying {place})", error.why), ..error };
+        let error = MachineError { why: format!("{} (while applying {place})", error.why), ..error };
         let suspects = commands.iter().filter(|it| place.covers(it.slot, it.id)).cloned().collect();
         let slot = place.first;
         let description = error.to_string();
@@ -557,7 +556,7 @@ impl scope::Tracker for Guard {
             // The watchdog's next check reports it.
             *took = Duration::ZERO;
         }
-        self.begin_wait(run.first, &error.clone().into());
+        self.begin_wait(run.first, error);
     }
 
     fn executing(&self, command: Option<&ApplyCommand>) {

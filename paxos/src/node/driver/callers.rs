@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    cause::{self, Code},
+    cause::{Code, Reason},
     core::Rejection,
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{Answer, Failure, Read},
@@ -139,8 +139,8 @@ impl Callers {
             }
             Answer::Rejected(Rejection::Expired) => ProposeError::Expired,
             Answer::Rejected(Rejection::Leaving) => ProposeError::Leaving,
-            Answer::Stopped(why) => ProposeError::Stopped(cause::write(None, why)),
-            Answer::Refused(cause, why) => ProposeError::Stopped(cause::unavailable(cause, why)),
+            Answer::Stopped(why) => ProposeError::Stopped(why.into()),
+            Answer::Refused(cause, why) => ProposeError::Stopped(Reason::unavailable(cause, why)),
             Answer::Skipped => ProposeError::Skipped,
             _ => {
                 shared.metrics.proposals_failed.increment();
@@ -193,13 +193,10 @@ fn fail_read(shared: &Shared, reader: Reader, answer: Answer<'_>) {
             ReadError::Overloaded { retry_after: shared.admissions.reads.retry_after() }
         }
         Answer::Rejected(_) => ReadError::Expired,
-        Answer::ReadersBusy => {
-            rejected.of_read(&ReadError::Expired).increment();
-            return reader.reply.refuse(ReadError::readers_busy());
-        }
-        Answer::Refused(cause, why) => ReadError::Stopped(cause::unavailable(cause, why)),
-        Answer::Stopped(why) => ReadError::Stopped(cause::write(None, why)),
-        _ => ReadError::Stopped(cause::write(None, shared.stop_reason())),
+        Answer::ReadersBusy => ReadError::ReadersBusy,
+        Answer::Refused(cause, why) => ReadError::Stopped(Reason::unavailable(cause, why)),
+        Answer::Stopped(why) => ReadError::Stopped(why.into()),
+        _ => ReadError::Stopped(shared.stop_reason().into()),
     };
     match error {
         ReadError::Left => rejected.leaving.increment(),
@@ -216,11 +213,11 @@ fn query_failed(shared: &Shared, failure: Failure) -> ReadError {
         Failure::Error(fault) => {
             log!(debug, shared, why = fault.why.as_str(), "a query failed");
             let code = (fault.kind != FaultKind::Ordinary).then_some(Code::Internal);
-            ReadError::Failed(cause::write(code, fault.why))
+            ReadError::Failed(Reason::new(code, fault.why))
         }
         Failure::Panic(why) => {
             log!(error, shared, why = why.as_str(), "a query failed");
-            ReadError::Failed(cause::write(Some(Code::Internal), why))
+            ReadError::Failed(Reason::new(Some(Code::Internal), why))
         }
     }
 }

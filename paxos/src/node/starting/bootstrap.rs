@@ -157,7 +157,7 @@ fn save_first(
     let applied = machine.applied();
     if applied != upto {
         let why = format!("applied() is {applied} after a run up to slot {upto}; it must be that slot");
-        return Err(MachineError(why).into());
+        return Err(MachineError::new(why).into());
     }
     if let Some(database) = machine.persistent() {
         database.set_provenance(own)?;

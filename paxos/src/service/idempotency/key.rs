@@ -11,8 +11,8 @@ use std::{format, time::Duration};
 use bytes::Bytes;
 
 use crate::{
-    cause::UnavailableCause,
-    service::error::{Error, KEY_REUSED},
+    cause::{Code, Reason, UnavailableCause},
+    service::error::Error,
 };
 
 const PREFIX: &[u8] = b"\x85\xef\x1b";
@@ -39,7 +39,7 @@ impl IdempotencyKey {
                 retention_seconds: DEFAULT_RETENTION_SECONDS,
             }),
             length => {
-                Err(Error::Rejected(format!("an idempotency key must have 1 to 255 bytes, not {length}")))
+                Err(Error::rejected(format!("an idempotency key must have 1 to 255 bytes, not {length}")))
             }
         }
     }
@@ -115,7 +115,10 @@ impl Refusal {
 
     pub(in crate::service) fn check(reply: &[u8]) -> Result<(), Error> {
         match reply {
-            [0xff, 0] => Err(Error::Rejected(KEY_REUSED.into())),
+            [0xff, 0] => Err(Error::Rejected(Reason::new(
+                Some(Code::KeyReused),
+                "its idempotency key has been used for another command",
+            ))),
             [0xff, 1] => Err(Error::unavailable(
                 UnavailableCause::TooManyKeys,
                 "it retains too many idempotency keys; wait until some expire",

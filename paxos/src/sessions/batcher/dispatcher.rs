@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    link::{DEFERRED, Link, Outcomes},
+    link::{Link, Outcomes},
     pace::Pace,
     queue::{CALL_BYTES, Call, OVERLOADED, Queue},
 };
@@ -93,7 +93,7 @@ struct Sent {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Status {
     NotExecuted,
-    /// Not executed, because of [`DEFERRED`].
+    /// Not executed, because of [`ProposeError::Deferred`].
     Deferred,
     /// The command may have been executed, or may still be.
     InDoubt,
@@ -160,6 +160,8 @@ impl Dispatcher {
     /// Why a call was not executed.
     fn obstacle(&self) -> ProposeError {
         match &self.failure {
+            // Another call was deferred, and this one has waited behind it.
+            Some((ProposeError::Deferred, _)) => OVERLOADED,
             Some((error, _)) if error.is_definite() => error.clone(),
             None if self.pace.is_overloaded() => OVERLOADED,
             _ => ProposeError::Expired,
@@ -284,7 +286,7 @@ impl Dispatcher {
 
     /// After a failure, one batch finds out whether the node works.
     fn may_pipeline(&self, link: &dyn Link) -> bool {
-        self.failure.as_ref().is_none_or(|(error, _)| *error == DEFERRED)
+        self.failure.as_ref().is_none_or(|(error, _)| *error == ProposeError::Deferred)
             && self.unsettled.is_empty()
             && link.is_steady()
     }
@@ -393,7 +395,7 @@ impl Dispatcher {
             self.failure = None;
         }
         if let Some(error) = error {
-            if matches!(error, ProposeError::Overloaded { .. }) && error != DEFERRED {
+            if matches!(error, ProposeError::Overloaded { .. }) {
                 self.pace.on_refusal(flight.bytes_ahead + answered);
             }
             self.fail(error);
@@ -470,7 +472,7 @@ impl Dispatcher {
             },
             Err(error) if is_final(&error) && is_first => return sent.call.refuse(error),
             Err(error) if is_final(&error) => Err(SessionError::Unknown),
-            Err(error) if error == DEFERRED && is_first => {
+            Err(ProposeError::Deferred) if is_first => {
                 return self.unsettled.push_back(Sent { status: Status::Deferred, ..sent });
             }
             Err(error) if error.is_definite() || planted::is(Bug::CallInDoubtIsNotCancelled) => {

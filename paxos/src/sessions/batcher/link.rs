@@ -6,10 +6,6 @@ use bytes::Bytes;
 
 use crate::error::ProposeError;
 
-/// Refuses a command whose version may be about to become active. Later commands do not wait for it. Clients of any release
-/// retry this error on the same node, and a group never asks for so short a delay.
-pub(crate) const DEFERRED: ProposeError = ProposeError::Overloaded { retry_after: Duration::from_millis(4) };
-
 /// One outcome per command.
 pub type Outcomes = Pin<Box<dyn Future<Output = Vec<Result<Bytes, ProposeError>>> + Send>>;
 

@@ -25,7 +25,6 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::link::DEFERRED;
 pub use self::{
     handle::Batcher,
     link::{Link, Outcomes},

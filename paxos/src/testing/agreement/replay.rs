@@ -83,7 +83,7 @@ impl<'a> Replay<'a> {
             }
         }
         let mut replies = Vec::new();
-        caught("apply panicked", || self.machine.apply(chosen, &mut replies))?.map_err(|error| error.0)?;
+        caught("apply panicked", || self.machine.apply(chosen, &mut replies))?.map_err(|error| error.why)?;
         if before.is_some_and(|(digest, frozen)| compute(frozen).is_some_and(|later| later != digest)) {
             return Err("the command changes an earlier clone of the state, from which snapshots and digests are taken; \
                         a clone must share no mutable data, as `Arc<Mutex<_>>` does".into());
@@ -106,7 +106,7 @@ impl<'a> Replay<'a> {
             self.machine = (self.open)()?;
             self.machine
                 .restore(upto, &mut &bytes[..])
-                .map_err(|error| format!("its restore fails: {}", error.0))
+                .map_err(|error| format!("its restore fails: {}", error.why))
         })?
     }
 }

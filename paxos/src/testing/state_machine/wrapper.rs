@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use crate::{
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
-        QueryError, ReadView, SnapshotSource, StateMachine,
+        ApplyCommand, Chosen, DigestSource, FaultKind, FileCheck, MachineError, ParallelReader, Persistent,
+        Provenance, QueryError, ReadView, SnapshotSource, StateMachine,
     },
     types::{Ballot, ProposalId, Slot},
 };
@@ -31,7 +31,8 @@ const MAX_VIEWS: usize = 3;
 ///
 /// # Errors
 ///
-/// Names all methods whose results do not reflect the inner machine's.
+/// Names all methods whose results do not reflect the inner machine's. That includes a `health` or `try_query` which
+/// loses the kind of an error; see [`MachineError::context`].
 pub fn check_wrapper<W: StateMachine>(
     wrap: impl Fn(Box<dyn StateMachine>) -> W,
     command: &[u8],
@@ -87,8 +88,9 @@ pub fn check_wrapper<W: StateMachine>(
     probe.state().is_ahead = true;
     checks.push(("reaches", wrapper.reaches() > SLOT));
     probe.state().is_damaged = true;
-    checks.push(("health", wrapper.health().is_err()));
-    checks.push(("try_query", is_answered && wrapper.try_query(query).is_err()));
+    checks.push(("health", wrapper.health().is_err_and(|error| error.kind == FaultKind::Damaged)));
+    let is_damaged = wrapper.try_query(query).is_err_and(|error| error.kind == FaultKind::Damaged);
+    checks.push(("try_query", is_answered && is_damaged));
 
     let lost: Vec<_> = checks.into_iter().filter(|(_, is_kept)| !is_kept).map(|(method, _)| method).collect();
     if lost.is_empty() {
@@ -177,12 +179,16 @@ impl StateMachine for Probe {
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
-        self.health().map_err(|error| QueryError(error.0))?;
+        self.health()?;
         Ok(self.query(query))
     }
 
     fn health(&self) -> Result<(), MachineError> {
-        if self.state().is_damaged { Err(MachineError::new("the inner machine is damaged")) } else { Ok(()) }
+        if self.state().is_damaged {
+            Err(MachineError::damaged("a page of the inner machine is bad"))
+        } else {
+            Ok(())
+        }
     }
 
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
@@ -335,6 +341,28 @@ mod tests {
         each!(try_query health persistent durable reaches may_block may_be_slow query_may_be_slow);
         each!(reader freeze_reader digest freeze_digest digest_is_stable);
         assert_eq!(check!(health, persistent), loses("persistent, health"));
+    }
+
+    #[test]
+    fn a_wrapper_keeps_the_kind_of_an_error_with_context_but_not_with_its_text() {
+        let found = check!(health, try_query;
+            fn health(&self) -> Result<(), MachineError> {
+                self.0.health().map_err(|error| MachineError::new(error.to_string()))
+            }
+            fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+                self.0.try_query(query).map_err(|error| QueryError::new(error.to_string()))
+            }
+        );
+        assert_eq!(found, loses("health, try_query"));
+        let found = check!(health, try_query;
+            fn health(&self) -> Result<(), MachineError> {
+                self.0.health().map_err(|error| error.context("a wrapper"))
+            }
+            fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+                self.0.try_query(query).map_err(|error| error.context("a wrapper"))
+            }
+        );
+        assert_eq!(found, Ok(()));
     }
 
     #[test]

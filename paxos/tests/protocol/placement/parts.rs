@@ -204,7 +204,7 @@ impl StateMachine for Ledger {
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
         let mut length = [0; 8];
-        from.read_exact(&mut length).map_err(|error| MachineError(error.to_string()))?;
+        from.read_exact(&mut length).map_err(|error| MachineError::new(error.to_string()))?;
         (self.applied, self.length) = (upto, number(&length));
         Ok(())
     }

@@ -24,7 +24,7 @@ pub(crate) fn apply_entry(
     let Ok((header, code, operands)) = codec::decode_with_header(entry) else {
         if codec::is_newer(entry) {
             let format = entry.first().copied().unwrap_or_default();
-            return Err(MachineError(format!(
+            return Err(MachineError::new(format!(
                 "a log entry has format {format}; if this node runs an older version, upgrade it"
             )));
         }
@@ -32,7 +32,7 @@ pub(crate) fn apply_entry(
         finish_reply(Err(CommandError::Malformed), reply);
         return Ok(0);
     };
-    let operation = registry::by_opcode(code).ok_or_else(|| MachineError(unknown_opcode(code)))?;
+    let operation = registry::by_opcode(code).ok_or_else(|| MachineError::new(unknown_opcode(code)))?;
     if store.lag.is_some() {
         keep_new_ttls(store, header.time);
     }

@@ -33,7 +33,7 @@ impl ReadView for &Reader {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
         let mut reply = BytesMut::new();
         catch_disk_errors(|| answer_observed(&self.0, &self.1, &query, &mut reply))
-            .map_err(|error| QueryError(error.to_string()))?;
+            .map_err(|error| QueryError::new(error.to_string()))?;
         Ok(reply.freeze())
     }
 }

@@ -312,7 +312,7 @@ fn read_sections(
         u16::try_from(from.take_u64()?).map_err(|_| invalid("invalid cluster version in the snapshot"))?,
     );
     if version > ClusterVersion::NEWEST {
-        return Err(invalid(&version.unsupported().0));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, version.unsupported()));
     }
     store.upgrade(version, None);
     store.shards = u16::try_from(from.take_u64()?)

@@ -235,7 +235,9 @@ impl Machine {
     /// Fails once a command or a snapshot could not read a value.
     fn disk_health(&self) -> Result<(), MachineError> {
         let damage = self.tier.as_ref().and_then(|tier| tier.disk().damage());
-        damage.map_or(Ok(()), |damage| Err(MachineError(format!("the values on disk are damaged: {damage}"))))
+        damage.map_or(Ok(()), |damage| {
+            Err(MachineError::new(format!("the values on disk are damaged: {damage}")))
+        })
     }
 
     fn tier(&mut self) -> Result<(&mut Tier, &Store), MachineError> {
@@ -368,7 +370,7 @@ impl StateMachine for Machine {
         }
         match catch_disk_errors(|| self.apply_run(chosen, replies)) {
             Ok(result) => result?,
-            Err(error) => return self.disk_health().and(Err(MachineError(error.to_string()))),
+            Err(error) => return self.disk_health().and(Err(MachineError::new(error.to_string()))),
         }
         if was_full && let Some(tier) = &self.tier {
             // After an error the values stay in memory, and the cache's thread retries.
@@ -385,7 +387,7 @@ impl StateMachine for Machine {
         let reply = &mut *self.replies.borrow_mut();
         prepare(reply);
         catch_disk_errors(|| answer_observed(&self.store, &self.feed, &query, reply))
-            .map_err(|error| QueryError(error.to_string()))?;
+            .map_err(|error| QueryError::new(error.to_string()))?;
         Ok(reply.split().freeze())
     }
 
@@ -411,7 +413,7 @@ impl StateMachine for Machine {
         self.damage = Damage::default();
         self.store = catch_disk_errors(|| snapshot::read(from, disk, None))
             .flatten()
-            .map_err(|error| MachineError::new(error.to_string()))?;
+            .map_err(|error| error.downcast().unwrap_or_else(|error| MachineError::new(error.to_string())))?;
         self.store.tracker = tracker;
         self.report_usage();
         self.publish_placement();

@@ -82,7 +82,7 @@ impl Tier {
         } else {
             self.checkpoint(store, applied, damage)?.write_to(&mut io::sink())
         };
-        saved.map_err(|error| MachineError(format!("cannot write a checkpoint: {error}")))
+        saved.map_err(|error| MachineError::new(format!("cannot write a checkpoint: {error}")))
     }
 
     pub(super) fn checkpoint(

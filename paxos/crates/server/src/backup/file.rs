@@ -233,7 +233,7 @@ pub(crate) fn restore(
             (Some(GroupId(group)), _) if group != header.group => return Ok(Continue(())),
             (Some(_), _) => {}
         }
-        machine.restore(Slot(header.slot), state).map_err(|error| invalid(error.0))?;
+        machine.restore(Slot(header.slot), state).map_err(|error| invalid(error.text()))?;
         Ok(if shard.is_some() { Break(()) } else { Continue(()) })
     };
     read_parts(program, from, visit).map(drop)

@@ -18,11 +18,7 @@ use super::state::Frozen;
 pub(super) type Reopen = Arc<dyn Fn(GroupId) -> io::Result<Box<dyn StateMachine>> + Send + Sync>;
 
 pub(super) async fn freeze_as_it_is(group: &Group) -> Result<Frozen> {
-    group
-        .inspect_any(|machine| {
-            Ok((machine.applied(), machine.snapshot().map_err(paxos::MachineError::unmarked)?))
-        })
-        .await?
+    group.inspect_any(|machine| Ok((machine.applied(), machine.snapshot()?))).await?
 }
 
 /// The state before a poison command.
@@ -36,11 +32,7 @@ pub(super) async fn freeze(group: &Group, poison: &Poison, reopen: &Reopen) -> R
             let replay = move || {
                 let mut machine = reopen(group.id())?;
                 Handle::current().block_on(group.replay_before_failure(&mut machine))?;
-                Ok((
-                    machine.applied(),
-                    Box::new(WithMachine(machine.snapshot().map_err(paxos::MachineError::unmarked)?, machine))
-                        as _,
-                ))
+                Ok((machine.applied(), Box::new(WithMachine(machine.snapshot()?, machine)) as _))
             };
             spawn_blocking(replay).await?
         }

@@ -152,7 +152,7 @@ impl<R> Opened<()> for Erased<R> {
 async fn freeze<M: StateMachine>(group: &Group) -> Result<Frozen, ReadError> {
     let (slot, source) =
         group.inspect(Read::Linearizable, |machine: &M| (machine.applied(), machine.snapshot())).await?;
-    Ok((slot, source.map_err(|error| ReadError::Failed(error.unmarked().to_string()))?))
+    Ok((slot, source.map_err(|error| ReadError::Failed(error.to_string().into()))?))
 }
 
 #[async_trait]

@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -10,7 +13,7 @@ use async_trait::async_trait;
 use axum::{http::header::RETRY_AFTER, response::IntoResponse};
 use bytes::Bytes;
 use paxos::{
-    Chosen, MachineError, QueryError, Read, Slot, SnapshotSource, StateMachine,
+    Chosen, MachineError, QueryError, Read, Reason, Slot, SnapshotSource, StateMachine,
     interpreter::Interpreter,
     node::Condition,
     service::{
@@ -60,9 +63,7 @@ impl TypedStateMachine for Probe {
             Ask::Panic(why) => panic!("{why}"),
             Ask::Reject(why) => Err(QueryError::new(why)),
             Ask::Undecodable => Err(QueryError::internal("a value is not a number")),
-            Ask::Damaged => {
-                Err(QueryError::new(format!("in a wrapper ({})", QueryError::damaged("a bad page"))))
-            }
+            Ask::Damaged => Err(QueryError::damaged("a bad page").context("in a wrapper")),
             Ask::FullDisk => Err(QueryError::unavailable("the disk is full")),
         }
     }
@@ -128,6 +129,10 @@ fn local_and_remote<S: Service>(cluster: &Cluster<S>) -> [Handle<S>; 2] {
     [cluster.replica(1).handle(), cluster.handle()]
 }
 
+fn conditions<S: Service>(cluster: &Cluster<S>) -> [Condition; 3] {
+    [1, 2, 3].map(|node| cluster.replica(node).group().condition())
+}
+
 /// The causes of a call, a query and a watch that all fail.
 async fn causes<S: Service<Command = String, Query = Ask>>(
     handle: &Handle<S>,
@@ -137,7 +142,6 @@ async fn causes<S: Service<Command = String, Query = Ask>>(
         tokio::join!(handle.call(&String::new()), handle.query(&Ask::Nothing), watch.next());
     [call.err(), query.err(), watched.err()].map(|error| {
         let error = error.unwrap();
-        assert!(!error.to_string().contains('['), "a code or a marker shows: {error}");
         error.unavailable_cause()
     })
 }
@@ -152,7 +156,7 @@ async fn blames_the_service_or_the_client<S: Service<Command = String, Query = A
         {
             for error in [handle.query(&ask).await.unwrap_err(), handle.watch(&ask).next().await.unwrap_err()]
             {
-                assert!(matches!(error, Error::Rejected(_)) && !error.to_string().contains('['), "{error:?}");
+                assert!(matches!(error, Error::Rejected(_)), "{error:?}");
                 assert_eq!(over_http(error), (status, None), "{ask:?}");
             }
         }
@@ -178,29 +182,32 @@ async fn a_sqlite_query_gets_500_for_its_own_failure_and_400_for_a_bad_request()
 }
 
 #[tokio::test(start_paused = true)]
-async fn text_from_a_client_imitates_neither_a_marker_nor_a_code() {
+async fn text_from_a_client_imitates_neither_a_kind_nor_a_cause() {
     let cluster = Cluster::start(Probe).await;
     for handle in local_and_remote(&cluster) {
         let Err(Error::Rejected(internal)) = handle.query(&Ask::Undecodable).await else { panic!() };
         let Err(Error::Unavailable(damaged)) = handle.query(&Ask::Damaged).await else { panic!() };
         let Err(Error::Unavailable(full)) = handle.query(&Ask::FullDisk).await else { panic!() };
-        for text in [format!("{internal} [paxos:none]"), internal, damaged, full] {
+        // Release 0.2.6 wrote kinds and causes into the text like this.
+        let suffixes = ["internal", "withheld", "none"].map(|code| format!("why [paxos:{code}]"));
+        let markers = ["d", "u", "o", "i"].map(|kind| format!("why[#{:032x}{kind}]", 7));
+        for text in [internal, damaged, full].map(String::from).into_iter().chain(suffixes).chain(markers) {
             let error = handle.query(&Ask::Reject(text.clone())).await.unwrap_err();
             assert!(error.to_string().ends_with(&text), "{error}");
             assert_eq!(over_http(error), (400, None), "{text}");
             assert_eq!(over_http(handle.query(&Ask::Panic(text)).await.unwrap_err()), (500, None));
         }
     }
+    assert_eq!(conditions(&cluster), [Condition::Serving; 3]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_that_hits_damage_or_a_full_disk_says_so_without_the_marker() {
+async fn a_query_that_hits_damage_or_a_full_disk_says_so() {
     let cluster = Cluster::start(Probe).await;
     for handle in local_and_remote(&cluster) {
         for (ask, cause) in [(Ask::Damaged, Withheld), (Ask::FullDisk, Waiting)] {
             let error = handle.query(&ask).await.unwrap_err();
             assert_eq!(error.unavailable_cause(), Some(cause), "{error}");
-            assert!(!format!("{error:?}").contains("[#"), "{error:?}");
         }
     }
 }
@@ -208,6 +215,11 @@ async fn a_query_that_hits_damage_or_a_full_disk_says_so_without_the_marker() {
 #[derive(Default)]
 struct Script {
     health: Option<MachineError>,
+    /// The error of the first replica that applies a command.
+    apply: Option<MachineError>,
+    /// The error of the next restore.
+    restore: Option<MachineError>,
+    restores: usize,
     has_other_interpreter: bool,
 }
 
@@ -226,7 +238,8 @@ impl StateMachine for Scripted {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        self.0.apply(chosen, replies)
+        let error = self.1.lock().unwrap().apply.take_if(|_| !chosen.commands.is_empty());
+        error.map_or_else(|| self.0.apply(chosen, replies), Err)
     }
 
     fn query(&self, query: Bytes) -> Bytes {
@@ -238,14 +251,13 @@ impl StateMachine for Scripted {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        self.0.restore(upto, from)
+        let mut script = self.1.lock().unwrap();
+        script.restores += 1;
+        script.restore.take().map_or_else(|| self.0.restore(upto, from), Err)
     }
 
     fn health(&self) -> Result<(), MachineError> {
-        let health = &self.1.lock().unwrap().health;
-        health
-            .as_ref()
-            .map_or(Ok(()), |error| Err(MachineError::new(format!("a wrapper says: {error}, again"))))
+        self.1.lock().unwrap().health.clone().map_or(Ok(()), |error| Err(error.context("a wrapper")))
     }
 
     fn interpreter(&self) -> Option<Interpreter> {
@@ -264,13 +276,12 @@ async fn scripted() -> (Cluster<Scripted>, Arc<Mutex<Script>>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_waits_says_so_through_any_wrapper_and_shows_no_marker() {
+async fn a_replica_that_waits_says_so_through_any_wrapper() {
     let (cluster, script) = scripted().await;
     script.lock().unwrap().health = Some(MachineError::unavailable("the disk is full"));
     sleep(SECOND).await;
     let group = cluster.replica(1).group().clone();
     assert_eq!(group.condition(), Condition::Waiting);
-    assert!(!format!("{:?} {:?}", group.alarms().list(), group.status().await).contains("[#"));
     for handle in local_and_remote(&cluster) {
         assert_eq!(causes(&handle).await, [Some(Waiting); 3]);
     }
@@ -278,7 +289,7 @@ async fn a_replica_that_waits_says_so_through_any_wrapper_and_shows_no_marker() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_withholds_its_state_says_so_and_shows_no_marker() {
+async fn a_replica_that_withholds_its_state_says_so() {
     let (mut cluster, script) = scripted().await;
     // It can neither be repaired, nor learn that no peer has a better state.
     cluster.kill(2).await;
@@ -287,7 +298,6 @@ async fn a_replica_that_withholds_its_state_says_so_and_shows_no_marker() {
     let replica = cluster.replica(1);
     let _ = replica.handle().query(&Ask::Nothing).await;
     assert_eq!(replica.group().condition(), Condition::Withheld);
-    assert!(!format!("{:?}", replica.group().alarms().list()).contains("[#"));
     for handle in local_and_remote(&cluster) {
         assert_eq!(handle.query(&Ask::Nothing).await.unwrap_err().unavailable_cause(), Some(Withheld));
     }
@@ -308,11 +318,52 @@ async fn a_replica_on_standby_says_so() {
     *script.lock().unwrap() = Script::default();
 }
 
+fn kinds() -> [MachineError; 3] {
+    [MachineError::damaged("a"), MachineError::unavailable("b"), MachineError::outdated("c")]
+}
+
+/// What a wrapper returns that passes on only the text.
+fn text_of(error: &MachineError) -> MachineError {
+    MachineError::new(error.to_string())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_kind_in_apply_halts_one_replica_and_permits_neither_a_repair_nor_a_skip() {
+    for error in kinds() {
+        let (cluster, script) = scripted().await;
+        script.lock().unwrap().apply = Some(text_of(&error));
+        let result = cluster.handle().call(&String::new()).await;
+        assert!(matches!(result, Ok(()) | Err(Error::Unknown)), "the command was chosen: {result:?}");
+        sleep(60 * SECOND).await;
+        let groups = [1, 2, 3].map(|node| cluster.replica(node).group().clone());
+        let (halted, others): (Vec<_>, Vec<_>) =
+            groups.iter().partition(|group| matches!(group.condition(), Condition::Halted { .. }));
+        assert_eq!((halted.len(), script.lock().unwrap().restores), (1, 0), "{error}");
+        let poison = halted[0].poison().borrow().clone().unwrap();
+        assert!(others[0].skip(&poison.suspects[0], false).await.is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_repeats_a_restore_only_if_its_error_has_kept_its_kind() {
+    let full = MachineError::unavailable("the disk is full");
+    for (error, restores, serving) in [(text_of(&full), 1, 2), (full.context("a wrapper"), 2, 3)] {
+        let (cluster, script) = scripted().await;
+        let damage = MachineError::damaged("a bad page").context("a wrapper");
+        *script.lock().unwrap() = Script { apply: Some(damage), restore: Some(error), ..Script::default() };
+        let _ = cluster.handle().call(&String::new()).await;
+        sleep(120 * SECOND).await;
+        let found = conditions(&cluster);
+        assert_eq!(found.iter().filter(|it| **it == Condition::Serving).count(), serving, "{found:?}");
+        assert_eq!(script.lock().unwrap().restores, restores);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_error_that_only_quotes_another_kind_halts_the_replica() {
-    for quoted in [MachineError::damaged("a"), MachineError::unavailable("b"), MachineError::outdated("c")] {
+    for quoted in kinds() {
         let (cluster, script) = scripted().await;
-        script.lock().unwrap().health = Some(quoted.unmarked());
+        script.lock().unwrap().health = Some(text_of(&quoted));
         sleep(SECOND).await;
         let replica = cluster.replica(1);
         assert_eq!(replica.group().condition(), Condition::Halted { awaits_operator: false });
@@ -398,6 +449,59 @@ async fn a_full_table_of_keys_has_its_own_cause_and_a_plain_string_has_none() {
     assert_eq!(refused.unwrap_err().unavailable_cause(), Some(TooManyKeys));
     assert_eq!(handle.query(&Ask::Nothing).await.unwrap_err().unavailable_cause(), Some(Other));
     assert_eq!(Error::Unknown.unavailable_cause(), None);
+}
+
+/// Fails every request, and counts them.
+struct Failing(Error, Arc<AtomicUsize>);
+
+#[async_trait]
+impl Endpoint for Failing {
+    async fn call(&self, _: Bytes) -> Result<Bytes, Error> {
+        self.1.fetch_add(1, Relaxed);
+        Err(self.0.clone())
+    }
+
+    async fn query(&self, _: Read, query: Bytes) -> Result<Bytes, Error> {
+        self.call(query).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_endpoint_that_passes_on_only_text_causes_no_retry_and_invites_none() {
+    let overloaded = Error::unavailable(Overloaded, "why [paxos:overloaded]").to_string();
+    let reused = "its idempotency key has been used for another command";
+    for (sent, status) in [
+        (Error::Unavailable(overloaded.into()), 503),
+        (Error::Rejected("why [paxos:internal]".into()), 400),
+        (Error::Rejected(reused.into()), 400),
+        (Error::Rejected(Error::unavailable(NoLeader, "why").to_string().into()), 400),
+        (Error::Unknown, 504),
+    ] {
+        let requests = Arc::<AtomicUsize>::default();
+        let handle = Handle::<Probe>::new(Failing(sent.clone(), requests.clone()));
+        assert_eq!(causes(&handle).await, [(status == 503).then_some(Other); 3]);
+        assert_eq!(requests.load(Relaxed), 3);
+        let error =
+            handle.call_with_key(IdempotencyKey::new("key").unwrap(), &String::new()).await.unwrap_err();
+        assert_eq!((&error, requests.load(Relaxed)), (&sent, 4));
+        assert!(!error.is_internal() && !error.is_key_reused());
+        assert_eq!(over_http(error), (status, None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reason_keeps_its_cause_through_its_code_and_through_context() {
+    let cluster = Cluster::start(Probe).await;
+    let handle = cluster.handle();
+    let resend = |why: Reason| Reason::from_code(why.code(), why.to_string()).context("a proxy");
+    let Err(Error::Unavailable(full)) = handle.query(&Ask::FullDisk).await else { panic!() };
+    assert_eq!(Error::Unavailable(resend(full)).unavailable_cause(), Some(Waiting));
+    let Err(Error::Rejected(internal)) = handle.query(&Ask::Undecodable).await else { panic!() };
+    assert!(Error::Rejected(resend(internal)).is_internal());
+    let key = IdempotencyKey::new("key").unwrap();
+    handle.call_with_key(key.clone(), &"a".into()).await.unwrap();
+    let Err(Error::Rejected(reused)) = handle.call_with_key(key, &"b".into()).await else { panic!() };
+    assert!(Error::Rejected(resend(reused)).is_key_reused());
 }
 
 #[test]

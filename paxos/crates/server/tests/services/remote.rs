@@ -175,5 +175,5 @@ async fn a_query_that_expires_behind_another_blames_the_readers() {
         [near, far].map(|it| it.unwrap_err().unavailable_cause()),
         [Some(UnavailableCause::ReadersBusy); 2]
     );
-    assert_eq!(bytes, Err(ReadError::Expired));
+    assert_eq!(bytes, Err(ReadError::ReadersBusy));
 }

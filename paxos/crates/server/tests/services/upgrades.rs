@@ -17,7 +17,7 @@ async fn upgrade(cluster: &mut Cluster<Tally>, node: u64) -> Replica<Tally2> {
 
 async fn rejection(replica: &Replica<Tally2>) -> String {
     match replica.handle().call(&Command2::Double).await {
-        Err(Error::Rejected(why)) => why,
+        Err(Error::Rejected(why)) => why.into(),
         other => panic!("{other:?}"),
     }
 }

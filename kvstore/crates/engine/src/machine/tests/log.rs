@@ -257,11 +257,11 @@ fn the_cluster_version_enables_operations_and_an_unknown_one_halts_the_machine()
     newer.upgrade(ClusterVersion(9), None);
     let machine = Machine::with_store(newer, Slot(9));
     let error = Machine::default().restore(Slot(9), &mut &saved(&machine)[..]).unwrap_err();
-    assert!(error.to_string().contains("the group is at cluster version 9, but"), "{error}");
+    let why = "the group is at cluster version 9, but this node knows versions up to 8";
+    assert_eq!(error, MachineError::outdated(why));
     let mut payload = BytesMut::new();
     codec::encode(&mut payload, op::UPGRADE.code, [&b"9"[..]]);
     let error = restored.try_apply_one(payload.freeze()).unwrap_err();
-    let why = "the group is at cluster version 9, but this node knows versions up to 8";
     assert_eq!(error, MachineError::outdated(why));
 }
 

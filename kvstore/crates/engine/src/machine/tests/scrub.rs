@@ -88,7 +88,8 @@ fn a_damaged_value_on_disk_is_reported_and_commands_continue_until_a_restore() {
         }
         find(&machine);
         let error = machine.health().unwrap_err();
-        assert!(error.0.contains("wrong checksum") && error != error.clone().unmarked(), "{error}");
+        assert!(error.text().contains("wrong checksum"), "{error}");
+        assert_ne!(error, paxos::MachineError::new(error.text()), "the error has a kind");
         assert_eq!(machine.run(op::SET, &["other", "value"]), "+OK\r\n");
         assert!(machine.snapshot().is_err());
         machine.restore(machine.applied(), &mut &intact[..]).unwrap();

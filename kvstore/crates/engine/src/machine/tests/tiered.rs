@@ -539,7 +539,7 @@ fn a_value_that_cannot_be_read_halts_the_replica_and_never_becomes_a_reply() {
             inject(&tiered.blobs, tiered.ids()[0]);
             assert!(fails(&mut tiered), "{message}, use {number}");
             assert!(tiered.cache.damage(0).unwrap().contains(message));
-            assert!(tiered.machine().health().unwrap_err().0.contains(message));
+            assert!(tiered.machine().health().unwrap_err().text().contains(message));
             assert!(tiered.machine().try_apply_one(encoded(op::DEL, &["other"])).is_err());
             assert_eq!(tiered.cache.stats().read_errors, 1);
         }
@@ -602,7 +602,7 @@ fn a_replica_that_cannot_unload_halts_before_it_exhausts_memory() {
     let element = "x".repeat(1 << 20);
     let error =
         (0..40).find_map(|_| tiered.machine().try_apply_one(encoded(op::RPUSH, &["list", &element])).err());
-    assert!(error.unwrap().0.contains("free disk space"));
+    assert!(error.unwrap().text().contains("free disk space"));
     assert_eq!(tiered.cache.damage(0), None);
 }
 

@@ -157,11 +157,7 @@ async fn upload(source: &Source, history: &History) -> Result<()> {
     source.group.wait_applied(disputes.end().max(Slot(1))).await?;
     let frozen = source.group.inspect_any(|machine| {
         ensure!(machine.applied() == machine.reaches(), "the state machine is still recovering");
-        Ok((
-            machine.applied(),
-            machine.snapshot().map_err(paxos::MachineError::unmarked)?,
-            FrozenDigest::of(machine),
-        ))
+        Ok((machine.applied(), machine.snapshot()?, FrozenDigest::of(machine)))
     });
     let (slot, snapshot, digest) = frozen.await??;
     source.note(|trust| trust.lacks_digest = digest.is_none());

@@ -16,8 +16,8 @@ use bytes::{Buf, Bytes};
 
 use crate::{
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, Digests, MachineError, ParallelReader, QueryError, ReadView,
-        SnapshotSource, StateMachine,
+        ApplyCommand, Chosen, DigestSource, Digests, FaultKind, MachineError, ParallelReader, QueryError,
+        ReadView, SnapshotSource, StateMachine,
     },
     support::unwind::lock,
     testing::{
@@ -90,8 +90,18 @@ impl Probe {
         lock(&self.failure).take()
     }
 
-    fn fail(&self, violation: Violation, command: Option<ApplyCommand>) -> MachineError {
-        let error = MachineError(violation.detail.clone());
+    /// Calls the machine of `node`. A panic is an ordinary error.
+    fn call<T>(
+        node: NodeId,
+        call: impl FnOnce() -> Result<T, MachineError>,
+    ) -> Result<T, (Violation, FaultKind)> {
+        let mut kind = FaultKind::Ordinary;
+        let result = call_machine(node, || call().inspect_err(|error| kind = error.kind));
+        result.map_err(|violation| (violation, kind))
+    }
+
+    fn fail(&self, (violation, kind): (Violation, FaultKind), command: Option<ApplyCommand>) -> MachineError {
+        let error = MachineError { kind, why: violation.detail.clone() };
         *lock(&self.failure) = Some(Failure { violation, command });
         error
     }
@@ -173,17 +183,16 @@ impl StateMachine for Probed {
         if chosen.commands.iter().any(|command| command.slot == poison) {
             return Err(MachineError::new("a simulated poison command"));
         }
-        call_machine(self.node, || crate::testing::contexts::apply(&mut self.machine, chosen, replies))
+        Probe::call(self.node, || crate::testing::contexts::apply(&mut self.machine, chosen, replies))
             // The failing command is the first one without a reply.
-            .map_err(|violation| self.probe.fail(violation, chosen.commands.get(replies.len()).cloned()))?;
+            .map_err(|failure| self.probe.fail(failure, chosen.commands.get(replies.len()).cloned()))?;
         self.probe.applied.store(chosen.upto.0, Relaxed);
         Ok(())
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         self.probe.frozen_at.store(self.machine.applied().0, Relaxed);
-        call_machine(self.node, || self.machine.snapshot())
-            .map_err(|violation| self.probe.fail(violation, None))
+        Probe::call(self.node, || self.machine.snapshot()).map_err(|failure| self.probe.fail(failure, None))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
@@ -192,14 +201,14 @@ impl StateMachine for Probed {
                 return self.machine.restore(upto, from);
             };
             let mut bytes = Vec::new();
-            from.read_to_end(&mut bytes).map_err(|error| MachineError(error.to_string()))?;
+            from.read_to_end(&mut bytes).map_err(|error| MachineError::new(error.to_string()))?;
             match bytes.get(..bytes.len() * permille / 1_000).filter(|_| *permille < 1_000) {
                 Some(prefix) => self.machine.restore(upto, &mut Read::chain(prefix, Interrupted))?,
                 None => self.machine.restore(upto, &mut &bytes[..])?,
             }
             Err(MachineError::new("a simulated crash"))
         };
-        call_machine(self.node, restore).map_err(|violation| self.probe.fail(violation, None))?;
+        Probe::call(self.node, restore).map_err(|failure| self.probe.fail(failure, None))?;
         self.probe.applied.store(upto.0, Relaxed);
         self.defects.set_diverged(false);
         Ok(())
