@@ -59,7 +59,7 @@ impl Command {
 pub struct Names(Vec<(Number, usize)>);
 
 /// A name of at most 24 bytes, packed into integers for fast comparison.
-type Number = (u128, u64);
+type Number = [u64; 3];
 
 impl Names {
     /// Indexes these commands. If two have the same name, the first one is found.
@@ -78,8 +78,10 @@ impl Names {
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<usize> {
         let number = as_number(name)?;
-        let at = self.0.binary_search_by_key(&number, |(name, _)| *name).ok()?;
-        self.0.get(at).map(|(_, index)| *index)
+        // Few names share their first eight bytes, so the search compares only those.
+        let first = self.0.partition_point(|(name, _)| name[0] < number[0]);
+        let mut similar = self.0.iter().skip(first).take_while(|(name, _)| name[0] == number[0]);
+        similar.find(|(name, _)| *name == number).map(|(_, index)| *index)
     }
 }
 
@@ -89,6 +91,5 @@ fn as_number(name: &[u8]) -> Option<Number> {
     let bytes = padded.as_flattened_mut();
     bytes.get_mut(..name.len())?.copy_from_slice(name);
     bytes.make_ascii_lowercase();
-    let [first, second, third] = padded.map(u64::from_be_bytes);
-    Some((u128::from(first) << 64 | u128::from(second), third))
+    Some(padded.map(u64::from_be_bytes))
 }
