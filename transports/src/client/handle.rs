@@ -108,7 +108,8 @@ impl Client {
     /// deadline, the error of the last attempt is returned.
     pub async fn query(&self, read: Read, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
         self.ask(read, &query.into()).await.map_err(|failure| match failure {
-            ReadFailure::Error(error) => error,
+            // Busy readers are the same cause whether the deadline ends an attempt or the pause after one.
+            ReadFailure::Error(error) | ReadFailure::Late(error @ ReadError::ReadersBusy) => error,
             ReadFailure::Late(_) => ReadError::Expired,
         })
     }
