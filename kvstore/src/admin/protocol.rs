@@ -7,7 +7,7 @@ use bytes::Bytes;
 use paxos::{NodeId, plugins::Plugins};
 use paxos_server::{
     Program,
-    admin::{Action, CONNECT_TIMEOUT, CallFailure, FullReport, Goal, PlacementChange, Protocol, Request},
+    admin::{Action, CONNECT_TIMEOUT, CallFailure, Goal, PlacementChange, Protocol, Report, Request},
 };
 
 use crate::{
@@ -52,7 +52,7 @@ impl Protocol for Resp {
         }
     }
 
-    async fn status(&self, endpoint: &str, timeout: Duration) -> Result<FullReport, CallFailure> {
+    async fn status(&self, endpoint: &str, timeout: Duration) -> Result<Report, CallFailure> {
         Ok(fetch_report(endpoint, None, timeout).await?)
     }
 
@@ -70,7 +70,7 @@ pub(crate) async fn fetch_report(
     address: &str,
     login: Option<&Login>,
     timeout: Duration,
-) -> Result<FullReport, CallError> {
+) -> Result<Report, CallError> {
     match fetch_as(address, login, timeout).await {
         // Before 0.2.2, a node that started without a majority reports only without a login.
         Err(error) => {
@@ -80,7 +80,7 @@ pub(crate) async fn fetch_report(
     }
 }
 
-async fn fetch_as(address: &str, login: Option<&Login>, timeout: Duration) -> Result<FullReport, CallError> {
+async fn fetch_as(address: &str, login: Option<&Login>, timeout: Duration) -> Result<Report, CallError> {
     from_json(Client::connect_as(address, login, timeout).await?.call(&[b"KV.STATUS"]).await?)
 }
 

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use paxos::NodeId;
-use paxos_server::admin::{FullReport, LocalNode};
+use paxos_server::admin::{LocalNode, Report};
 use serde_json::json;
 
 use super::view::ClientView;
@@ -16,11 +16,11 @@ use crate::{
 pub(crate) const OUT_OF_SYNC_REQUEST: &[u8] = b"out-of-sync";
 
 /// What `KV.STATUS` returns to a client of this kind of listener.
-pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> FullReport {
+pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> Report {
     let data_bytes = data_bytes(cluster).await;
     let mut status = cluster.local().status(&ClientView(cluster, listener)).await;
     amend(cluster, services, listener, &mut status);
-    status.report.data_bytes = data_bytes;
+    status.data_bytes = data_bytes;
     status
 }
 
@@ -33,8 +33,7 @@ pub(crate) fn is_stopping(cluster: &Cluster) -> bool {
 }
 
 /// Adds what only `kvstore` knows.
-pub(crate) fn amend(cluster: &Cluster, services: &Services, listener: ListenerKind, status: &mut FullReport) {
-    let report = &mut status.report;
+pub(crate) fn amend(cluster: &Cluster, services: &Services, listener: ListenerKind, report: &mut Report) {
     let settings = &cluster.settings;
     let usage = &services.quota.usage;
     report.level = cluster.version.active().0;
@@ -45,12 +44,12 @@ pub(crate) fn amend(cluster: &Cluster, services: &Services, listener: ListenerKi
     report.disk = (usage.disk_free.get(), usage.disk_used.get());
     report.traffic = services.traffic.recent();
     report.leader_changes = cluster.view.leader_changes();
-    status.extra.extend(cluster.value_store().map(|store| ("value_cache".into(), json!(store.report()))));
+    report.extra.extend(cluster.value_store().map(|store| ("value_cache".into(), json!(store.report()))));
 }
 
 /// Answers [`OUT_OF_SYNC_REQUEST`].
 pub(crate) async fn groups_out_of_sync(cluster: &Cluster) -> String {
-    let groups = cluster.local().status(&ClientView(cluster, ListenerKind::Plain)).await.report.groups;
+    let groups = cluster.local().status(&ClientView(cluster, ListenerKind::Plain)).await.groups;
     groups.iter().filter(|it| !it.in_sync).map(|it| it.group.to_string()).collect::<Vec<_>>().join(" ")
 }
 

@@ -72,9 +72,9 @@ async fn begin_last_resort(endpoints: &[String], timeout: Duration) -> Option<(H
     }
     let rescuers = rescuers(reports.iter().map(|(endpoint, full)| (*endpoint, full)), None);
     let known = rescuers.first()?;
-    let members = reports.iter().flat_map(|(_, full)| &full.report.groups).flat_map(|group| &group.members);
-    let others = members
-        .filter(|it| it.alive == Some(true) && reports.iter().all(|(_, full)| full.report.node_id != it.id));
+    let members = reports.iter().flat_map(|(_, full)| &full.groups).flat_map(|group| &group.members);
+    let others =
+        members.filter(|it| it.alive == Some(true) && reports.iter().all(|(_, full)| full.node_id != it.id));
     let others: BTreeSet<_> =
         others.filter_map(|member| Some(with_host(known, member.resp.as_ref()?))).collect();
     let attempts = others.iter().map(|it| (it, "BEGIN")).chain(rescuers.iter().map(|it| (it, "RESCUE")));

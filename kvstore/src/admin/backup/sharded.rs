@@ -83,10 +83,10 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
         let status = fetch_report(seed, None, timeout).await.map_err(|error| interrupted(explain(&error)))?;
         let placement = status.placement.ok_or_else(|| interrupted("the node has no placement map yet"))?;
         let mut parts = Vec::new();
-        for (node, groups) in assign(&placement, status.report.node_id, &failed) {
+        for (node, groups) in assign(&placement, status.node_id, &failed) {
             let address = placement.nodes.iter().find(|it| it.id == node).and_then(|it| it.endpoint.as_ref());
             let endpoint = match address {
-                _ if node == status.report.node_id => seed.to_owned(),
+                _ if node == status.node_id => seed.to_owned(),
                 Some(address) => with_host(seed, address),
                 None => {
                     why = format!("node {node} has not announced its address");

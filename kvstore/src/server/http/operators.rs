@@ -13,7 +13,7 @@ use axum::{
 };
 use paxos::{ApplyCommand, Group, GroupId, NodeId, Slot, metrics::Exposition};
 use paxos_server::{
-    admin::{FullReport, LocalNode, Report, View},
+    admin::{LocalNode, Report, View},
     net::basic_login,
     node::{PoolEvent, Running},
 };
@@ -102,9 +102,8 @@ impl Running for Operators {
         fetch_chosen(&self.0.cluster.calls).await
     }
 
-    fn amend(&self, status: &mut FullReport) {
-        status::amend(&self.0.cluster, &self.0.services, ListenerKind::Plain, status);
-        let report = &mut status.report;
+    fn amend(&self, report: &mut Report) {
+        status::amend(&self.0.cluster, &self.0.services, ListenerKind::Plain, report);
         report.ready |=
             planted::is(Bug::ReadyBeforeAdmission) && report.groups.iter().all(|it| it.leader.is_some());
     }
@@ -140,13 +139,13 @@ impl Running for Operators {
     }
 
     /// Asks with the request's credentials.
-    async fn status_of(
+    async fn report_of(
         &self,
         _: &LocalNode,
         other: NodeId,
         headers: &HeaderMap,
         timeout: Duration,
-    ) -> Result<FullReport, String> {
+    ) -> Result<Report, String> {
         let login = basic_login(headers).map(|(user, password)| Login { user, secret: Secret(password) });
         let address = self.0.cluster.directory.endpoint(other, login.is_some());
         let address = address.ok_or("it has not announced a client address")?;

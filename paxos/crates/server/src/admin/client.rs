@@ -1,7 +1,6 @@
 //! Administers a cluster from outside: retries, and the changes that take several requests.
 
 use std::{
-    borrow::Borrow,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
@@ -16,7 +15,7 @@ use super::{
     membership::Goal,
     outcome::{Outcome, Reason},
     protocol::{CallFailure, Protocol, from_json},
-    report::{FullReport, Report},
+    report::Report,
     request::{Action, Request},
 };
 use crate::failure::{Exit, Failure, Result};
@@ -27,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An endpoint, without its login, and its report.
-pub(crate) type Answer = (String, Result<FullReport, CallFailure>);
+pub(crate) type Answer = (String, Result<Report, CallFailure>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
@@ -70,18 +69,15 @@ impl Client {
     }
 
     /// Executes `action`, and retries it within the timeout while a group has no leader or is busy.
-    pub(crate) async fn execute<T: DeserializeOwned + Borrow<Outcome>>(
-        &self,
-        action: Action,
-    ) -> Result<Vec<T>> {
+    pub(crate) async fn execute(&self, action: Action) -> Result<Vec<Outcome>> {
         let mut client = self.clone();
         let deadline = Instant::now() + client.timeout;
         loop {
             let asked = Instant::now();
-            let outcomes: Vec<T> = client.call(action.clone()).await?;
+            let outcomes: Vec<Outcome> = client.call(action.clone()).await?;
             let took = asked.elapsed();
             let is_retryable =
-                |outcome: &T| matches!(outcome.borrow().reason, Some(Reason::NoLeader | Reason::Busy));
+                |outcome: &Outcome| matches!(outcome.reason, Some(Reason::NoLeader | Reason::Busy));
             client.timeout = deadline.saturating_duration_since(Instant::now());
             // Retry only if the retry has time to finish: this definite answer is better than a timeout.
             if !outcomes.iter().any(is_retryable) || client.timeout <= RETRY_DELAY + took {
@@ -243,7 +239,7 @@ impl Client {
 pub(crate) fn require_current_release(answers: &[Answer], feature: &str) -> Result<()> {
     let older = answers.iter().flat_map(|(_, answer)| answer).find(|full| full.maintenance.is_none());
     older.map_or(Ok(()), |full| {
-        let node = full.report.node_id;
+        let node = full.node_id;
         Err(Failure::error(format!("node {node} runs a release without {feature}; upgrade all nodes first")))
     })
 }
@@ -254,12 +250,12 @@ fn drained() -> Outcome {
 }
 
 pub(crate) fn reports(answers: &[Answer]) -> impl Iterator<Item = &Report> {
-    answers.iter().filter_map(|(_, full)| Some(&full.as_ref().ok()?.report))
+    answers.iter().flat_map(|(_, answer)| answer)
 }
 
 /// Success, or a failure that names every group that failed.
-pub(crate) fn exit_status(outcomes: &[impl Borrow<Outcome>]) -> Result {
-    let failed: Vec<&Outcome> = outcomes.iter().map(Borrow::borrow).filter(|outcome| !outcome.ok).collect();
+pub(crate) fn exit_status(outcomes: &[Outcome]) -> Result {
+    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.ok).collect();
     if failed.is_empty() {
         return Ok(Exit::Ok);
     }

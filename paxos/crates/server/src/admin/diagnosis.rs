@@ -9,7 +9,7 @@ use paxos::{
 use serde::Deserialize as _;
 
 use super::{
-    report::{AlarmReport, FullReport, GroupReport, Report},
+    report::{AlarmReport, GroupReport, Report},
     sentences,
 };
 use crate::program::Program;
@@ -22,18 +22,14 @@ pub(crate) struct Diagnosis<'a> {
 }
 
 impl<'a> Diagnosis<'a> {
-    pub(crate) fn of(program: Program, full: &'a FullReport) -> Self {
+    pub(crate) fn of(program: Program, full: &'a Report) -> Self {
         let Some(typed_alarms) = full.alarm_details.clone() else {
-            return Self::of_sentences(program, &full.report);
+            return Self::of_sentences(program, full);
         };
         let known = |(group, condition): (&String, _)| {
             Some((group.parse().ok()?, Condition::deserialize(condition).ok()?))
         };
-        Self {
-            report: &full.report,
-            typed_alarms,
-            conditions: full.conditions.iter().filter_map(known).collect(),
-        }
+        Self { report: full, typed_alarms, conditions: full.conditions.iter().filter_map(known).collect() }
     }
 
     pub(crate) fn of_sentences(program: Program, report: &'a Report) -> Self {

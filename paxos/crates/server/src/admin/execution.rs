@@ -8,7 +8,7 @@ use super::{
     context::Context,
     leadership, maintenance,
     membership::{self, Goal},
-    outcome::{Listing, Outcome},
+    outcome::Outcome,
     placement,
     placement_report::PlacementReport,
     poison::{self, PoisonReport},
@@ -21,7 +21,6 @@ use crate::net::is_address;
 #[serde(untagged)]
 pub(crate) enum Reply {
     Outcomes(Vec<Outcome>),
-    Members(Vec<Listing>),
     Poison(Vec<PoisonReport>),
     Placement(PlacementReport),
     Differences(Differences),
@@ -43,9 +42,7 @@ impl Request {
             if let [group] = groups { Ok(group) } else { Err("this cluster has several groups; add GROUP n") }
         };
         Ok(Reply::Outcomes(match &self.action {
-            Action::Members => {
-                return Ok(Reply::Members(join_all(each.map(|it| membership::list(local, it))).await));
-            }
+            Action::Members => join_all(each.map(|it| membership::list(local, it))).await,
             Action::Poison => {
                 return Ok(Reply::Poison(each.filter_map(|it| poison::report(local, it)).collect()));
             }

@@ -374,11 +374,11 @@ fn list(nodes: &[u64], conjunction: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::report::{AlarmReport, FullReport};
+    use crate::admin::report::{AlarmReport, Report};
 
     const PROGRAM: Program = Program::new("test");
 
-    fn report(node: u64, voters: u64, leader: Option<u64>) -> FullReport {
+    fn report(node: u64, voters: u64, leader: Option<u64>) -> Report {
         let member = |id| serde_json::json!({"id": id, "address": "", "role": "voter", "matched": null, "alive": null});
         let members: Vec<_> = (1..=voters).map(member).collect();
         serde_json::from_value(serde_json::json!({
@@ -392,39 +392,39 @@ mod tests {
         .unwrap()
     }
 
-    fn three(leader: Option<u64>) -> Vec<FullReport> {
+    fn three(leader: Option<u64>) -> Vec<Report> {
         (1..=3).map(|node| report(node, 3, leader)).collect()
     }
 
     /// Returns the alarm's sentence.
-    fn raise(full: &mut FullReport, kind: AlarmKind) -> String {
+    fn raise(full: &mut Report, kind: AlarmKind) -> String {
         let group = (kind <= AlarmKind::IdempotencyKeys).then_some(0);
         let alarm =
             AlarmReport { kind: kind.name().into(), group, peer: None, text: "it is reworded".into() };
         let sentence = sentences::write(PROGRAM, &alarm);
-        full.report.alarms.push(sentence.clone());
+        full.alarms.push(sentence.clone());
         full.alarm_details.get_or_insert_default().push(alarm);
         sentence
     }
 
-    fn enter(full: &mut FullReport, condition: Condition, kind: AlarmKind) {
+    fn enter(full: &mut Report, condition: Condition, kind: AlarmKind) {
         raise(full, kind);
         full.conditions.insert("0".into(), serde_json::json!(condition));
-        full.report.groups[0].halted = !condition.is_running() || condition == Condition::Paused;
-        full.report.groups[0].in_sync = condition.may_be_ready();
+        full.groups[0].halted = !condition.is_running() || condition == Condition::Paused;
+        full.groups[0].in_sync = condition.may_be_ready();
     }
 
-    fn diagnose(all: &[FullReport]) -> Vec<Diagnosis<'_>> {
+    fn diagnose(all: &[Report]) -> Vec<Diagnosis<'_>> {
         all.iter().map(|it| Diagnosis::of(PROGRAM, it)).collect()
     }
 
-    fn by_sentences(all: &[FullReport]) -> Verdict {
-        Verdict::of(PROGRAM, &all.iter().map(|it| &it.report).collect::<Vec<_>>())
+    fn by_sentences(all: &[Report]) -> Verdict {
+        Verdict::of(PROGRAM, &all.iter().collect::<Vec<_>>())
     }
 
     /// The types and the sentences, which are all that an older node reports, must give the same verdict.
     #[track_caller]
-    fn check(all: &[FullReport], health: Health, start: &str) -> String {
+    fn check(all: &[Report], health: Health, start: &str) -> String {
         let verdict = Verdict::of_nodes(PROGRAM, &diagnose(all));
         assert!(verdict.health == health && verdict.text.starts_with(start), "{verdict:?}");
         assert_eq!(by_sentences(all), verdict);
@@ -469,9 +469,9 @@ mod tests {
         let mut all = three(Some(1));
         let alarm = AlarmReport { kind: "later".into(), group: None, peer: None, text: "new".into() };
         all[1].alarm_details = Some(vec![alarm]);
-        all[1].report.alarms.push("new".into());
+        all[1].alarms.push("new".into());
         all[1].conditions.insert("0".into(), serde_json::json!({"name": "later"}));
-        let read: Vec<FullReport> = serde_json::from_value(serde_json::json!(all)).unwrap();
+        let read: Vec<Report> = serde_json::from_value(serde_json::json!(all)).unwrap();
         check(&read, Health::Warning, "3 of 3 voters are up, 1 failure is tolerated; but node 2: new");
     }
 
@@ -487,10 +487,10 @@ mod tests {
     #[test]
     fn quarantined_and_emptied_voters_cannot_form_a_majority() {
         let mut all = three(None);
-        let is_lost = |all: &[FullReport]| is_majority_lost(PROGRAM, &diagnose(all));
+        let is_lost = |all: &[Report]| is_majority_lost(PROGRAM, &diagnose(all));
         enter(&mut all[0], Condition::Quarantined, AlarmKind::Quarantined);
         assert!(!is_lost(&all));
-        all[2].report.groups[0].standing = "not admitted".into();
+        all[2].groups[0].standing = "not admitted".into();
         let lost =
             "no majority can return in group 0, because of the quarantine or the new disk of nodes 1 and 3";
         assert!(check(&all, Health::Down, lost).contains("node 2 is furthest ahead"));
@@ -501,19 +501,19 @@ mod tests {
     fn the_cluster_tolerates_no_more_failures_than_its_weakest_group() {
         let mut all = three(Some(1));
         for (node, own) in (1..=2).zip(&mut all) {
-            own.report.groups[0].group = 1;
-            own.report.groups.extend(report(node, 2, Some(1)).report.groups);
+            own.groups[0].group = 1;
+            own.groups.extend(report(node, 2, Some(1)).groups);
         }
-        all[2].report.groups[0].group = 1;
+        all[2].groups[0].group = 1;
         check(&all, Health::Good, "2 of 2 voters are up, no failure is tolerated");
     }
 
     #[test]
     fn a_group_that_no_node_is_ready_to_serve_is_down() {
-        let obstacles: [fn(&mut FullReport); 3] = [
+        let obstacles: [fn(&mut Report); 3] = [
             |it| _ = raise(it, AlarmKind::NotReady),
-            |it| it.report.groups[0].out_of_sync = Some("it is behind".into()),
-            |it| it.report.stopping = true,
+            |it| it.groups[0].out_of_sync = Some("it is behind".into()),
+            |it| it.stopping = true,
         ];
         for obstacle in obstacles {
             let mut all = three(Some(1));
@@ -525,7 +525,7 @@ mod tests {
                 Health::Down,
                 "3 of 3 voters are up, but no node is ready to serve group 0; node 1: it is",
             );
-            all[0].report.groups[0].members[2].alive = Some(true);
+            all[0].groups[0].members[2].alive = Some(true);
             check(&all[..2], Health::Warning, "3 of 3 voters are up, but clients cannot reach node 3");
         }
     }
@@ -534,7 +534,7 @@ mod tests {
     fn a_verdict_names_the_tls_fault_that_cuts_nodes_off() {
         for (leader, health) in [(None, Health::Down), (Some(1), Health::Warning)] {
             let mut all = three(leader);
-            all[2].report.groups[0].in_sync = false;
+            all[2].groups[0].in_sync = false;
             for (node, kind) in [(1, AlarmKind::HandshakeFails), (3, AlarmKind::CertificateRejected)] {
                 raise(&mut all[node - 1], AlarmKind::Application);
                 let alarm = raise(&mut all[node - 1], kind);
@@ -578,15 +578,15 @@ mod tests {
         check(&[report(1, 1, Some(1))], Health::Good, "1 of 1 voters is up, no failure is tolerated");
 
         let mut only = [report(1, 3, Some(1))];
-        only[0].report.groups[0].members[1].alive = Some(true);
+        only[0].groups[0].members[1].alive = Some(true);
         check(&only, Health::Warning, degraded);
-        only[0].report.groups[0].members[2].alive = Some(true);
+        only[0].groups[0].members[2].alive = Some(true);
         check(&only, Health::Warning, "3 of 3 voters are up, but clients cannot reach nodes 2 and 3");
 
-        all[1].report.alarms.push("full".into());
+        all[1].alarms.push("full".into());
         check(&all, Health::Warning, "3 of 3 voters are up, 1 failure is tolerated; but node 2: full");
-        all[2].report.groups[0].in_sync = false;
-        all[2].report.groups[0].out_of_sync = Some("slow".into());
+        all[2].groups[0].in_sync = false;
+        all[2].groups[0].out_of_sync = Some("slow".into());
         check(
             &all,
             Health::Warning,
@@ -595,7 +595,7 @@ mod tests {
 
         let mut four: Vec<_> = (1..=4).map(|node| report(node, 5, Some(1))).collect();
         check(&four, Health::Warning, "degraded, 4 of 5 voters are up and 1 failure is tolerated");
-        four[3].report.groups[0].in_sync = false;
+        four[3].groups[0].in_sync = false;
         let stops = "degraded, 4 of 5 voters are up and one more failure stops writes: start node 5, and wait for node 4";
         check(&four, Health::Warning, stops);
     }

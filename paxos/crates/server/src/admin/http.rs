@@ -17,7 +17,7 @@ use tokio::{net::TcpStream, time};
 use super::{
     failover::CONNECT_TIMEOUT,
     protocol::{CallFailure, FailureKind, Protocol, from_json},
-    report::FullReport,
+    report::Report,
     request::Request,
 };
 use crate::{
@@ -202,7 +202,7 @@ impl Protocol for Http {
         .await
     }
 
-    async fn status(&self, endpoint: &str, timeout: Duration) -> Result<FullReport, CallFailure> {
+    async fn status(&self, endpoint: &str, timeout: Duration) -> Result<Report, CallFailure> {
         from_json(&self.fetch(Method::GET, endpoint, &self.path("status"), String::new(), timeout).await?)
     }
 

@@ -17,7 +17,7 @@ use super::{
     http::Http,
     placement_report::PlacementReport,
     protocol::Protocol as _,
-    report::{FullReport, GroupReport, Report},
+    report::{GroupReport, Report},
     request::{Request, RequestError},
     sentences,
     status::{self, handover_report},
@@ -58,7 +58,7 @@ impl LocalNode {
     }
 
     /// What the server knows about the node. It does not wait for a state machine that is running a long command.
-    pub async fn status(&self, view: &dyn View) -> FullReport {
+    pub async fn status(&self, view: &dyn View) -> Report {
         let node = &*self.context;
         let context = self.request_context(view);
         let groups = status::groups(&context).await;
@@ -67,7 +67,10 @@ impl LocalNode {
         let stopping = self.is_stopping();
         let seen = node.observations.borrow().clone();
         let ready = node.state.get().is_ready(in_sync(view, &groups));
-        let report = Report {
+        let maintenance = node.consensus.upgrade().into_iter().flat_map(|it| it.maintenance());
+        let conditions = context.groups.iter().map(|group| (group.id(), group.condition()));
+        let conditions = conditions.filter(|(_, condition)| *condition != Condition::Serving);
+        Report {
             node_id: node.owner.node.0,
             cluster_id: node.cluster.clone(),
             version: node.program.version.into(),
@@ -86,12 +89,6 @@ impl LocalNode {
             disk: seen.disk,
             traffic: seen.traffic.into(),
             leader_changes: seen.leader_changes.into(),
-        };
-        let maintenance = node.consensus.upgrade().into_iter().flat_map(|it| it.maintenance());
-        let conditions = context.groups.iter().map(|group| (group.id(), group.condition()));
-        let conditions = conditions.filter(|(_, condition)| *condition != Condition::Serving);
-        FullReport {
-            report,
             alarm_details: Some(alarms),
             conditions: conditions
                 .map(|(id, condition)| (id.to_string(), serde_json::json!(condition)))
@@ -171,11 +168,7 @@ impl LocalNode {
         own.or_else(|| Some(self.context.observations.borrow().endpoints.get(&node)?.admin.clone()))
     }
 
-    pub(crate) async fn status_over_http(
-        &self,
-        other: NodeId,
-        timeout: Duration,
-    ) -> Result<FullReport, String> {
+    pub(crate) async fn status_over_http(&self, other: NodeId, timeout: Duration) -> Result<Report, String> {
         let known = self.http.as_deref().zip(self.endpoint(other));
         let (http, endpoint) = known.ok_or("it has not answered since this node started")?;
         http.status(&endpoint, timeout).await.map_err(|error| error.to_string())

@@ -128,8 +128,7 @@ impl Client {
         let survey = Self { timeout: self.timeout.min(SURVEY_TIMEOUT), ..self.clone() }.whole_cluster().await;
         let answers = survey.ask_all().await;
         require_current_release(&answers, "maintenance")?;
-        let reports: Vec<_> =
-            answers.iter().flat_map(|(_, answer)| answer).map(|full| &full.report).collect();
+        let reports: Vec<_> = answers.iter().flat_map(|(_, answer)| answer).collect();
         let needed_by = if duration.is_zero() { BTreeSet::new() } else { needing(node, &reports) };
         let cluster = Self { group: None, timeout: self.timeout, ..survey };
         let nodes = cluster.each_node().zip(answers);
@@ -144,8 +143,7 @@ impl Client {
             result.map_err(|it| Failure::new(it.exit, format!("{endpoint}: {it}")))
         };
         join_all(up.iter().map(|(node, _)| notify(node))).await.into_iter().collect::<Result<Vec<_>>>()?;
-        let own =
-            up.iter().find(|(_, (_, answer))| answer.as_ref().is_ok_and(|it| it.report.node_id == node));
+        let own = up.iter().find(|(_, (_, answer))| answer.as_ref().is_ok_and(|it| it.node_id == node));
         if let Some(((_, client), _)) = own.filter(|_| !duration.is_zero()) {
             client.wait_until_follower(node).await?;
         }
@@ -157,7 +155,7 @@ impl Client {
         let deadline = Instant::now() + self.timeout;
         loop {
             let Some((_, answer)) = self.ask_all().await.pop() else { return Ok(()) };
-            let report = answer.map_err(Failure::error)?.report;
+            let report = answer.map_err(Failure::error)?;
             let Some(led) = report.groups.iter().find(|group| group.is_leader) else { return Ok(()) };
             if Instant::now() >= deadline {
                 return Err(Failure::error(format!(

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{
     address_check::{AddressError, NewAddress},
     context::Context,
-    outcome::{Listing, Outcome, Reason},
+    outcome::{Outcome, Reason},
     status,
 };
 use crate::{node_context::Sharding, program::Program};
@@ -119,16 +119,15 @@ impl Goal {
     }
 }
 
-pub(super) async fn list(local: &Context<'_>, replica: &Group) -> Listing {
+pub(super) async fn list(local: &Context<'_>, replica: &Group) -> Outcome {
     let status = replica.status_without_digest().await.replica;
     let priorities =
-        status.membership.members.iter().map(|member| (member.node.0, member.priority)).collect();
+        Some(status.membership.members.iter().map(|member| (member.node.0, member.priority)).collect());
     if status.membership.version == 0 {
-        return Listing { outcome: not_joined(replica), priorities };
+        return Outcome { priorities, ..not_joined(replica) };
     }
     let members = status::members(local, replica, &status);
-    let outcome = Outcome { version: Some(status.membership.version), members, ..Outcome::success(replica) };
-    Listing { outcome, priorities }
+    Outcome { version: Some(status.membership.version), members, priorities, ..Outcome::success(replica) }
 }
 
 /// Brings `node` to `goal` in each of these groups.

@@ -43,12 +43,10 @@ pub use self::{
     poison::{PoisonReport, SuspectReport},
     protocol::{CallFailure, FailureKind, Protocol},
     remote::Admin,
-    report::{BallotReport, FetchReport, FullReport, GroupReport, HashReport, MemberReport, Report},
+    report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
     request::{Action, PlacementChange, Request, RequestError},
 };
-pub(crate) use self::{
-    diagnosis::Diagnosis, health::is_majority_lost, http::Http, outcome::Listing, protocol::from_json,
-};
+pub(crate) use self::{diagnosis::Diagnosis, health::is_majority_lost, http::Http, protocol::from_json};
 #[doc(hidden)]
 pub use self::{
     failover::{CONNECT_TIMEOUT, Effect, with_failover},

@@ -1,6 +1,6 @@
 //! The JSON results of administrative requests. Field names are a stable interface.
 
-use std::{borrow::Borrow, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use paxos::Group;
 use serde::{Deserialize, Serialize};
@@ -35,23 +35,9 @@ pub struct Outcome {
     /// A description of the failure, and what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-}
-
-/// The result of `member list` for one group. Later fields go here, because a new field of [`Outcome`] or
-/// [`MemberReport`] would break programs that construct one.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Listing {
-    #[serde(flatten)]
-    pub outcome: Outcome,
-    /// Each member's leadership priority, by node ID.
-    #[serde(default)]
-    pub priorities: BTreeMap<u64, u8>,
-}
-
-impl Borrow<Outcome> for Listing {
-    fn borrow(&self) -> &Outcome {
-        &self.outcome
-    }
+    /// Each member's leadership priority by node ID, for `member list`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priorities: Option<BTreeMap<u64, u8>>,
 }
 
 /// Why an administrative request failed.
@@ -98,5 +84,17 @@ mod tests {
         let text = serde_json::to_string(&outcome).unwrap();
         assert_eq!(text, r#"{"group":3,"ok":true,"leader":2}"#);
         assert_eq!(serde_json::from_str::<Outcome>(&text).unwrap(), outcome);
+    }
+
+    #[test]
+    fn the_member_list_of_0_2_6_is_read_and_written_unchanged() {
+        let text = concat!(
+            r#"{"group":0,"ok":true,"version":2,"members":[{"id":1,"address":"127.0.0.1:7101","role":"voter","#,
+            r#""matched":4,"alive":true,"resp":"127.0.0.1:6379","disk":"64258ddf19b85dba"}],"leader":1,"#,
+            r#""priorities":{"1":0}}"#,
+        );
+        let outcome: Outcome = serde_json::from_str(text).unwrap();
+        assert_eq!(outcome.priorities, Some([(1, 0)].into()));
+        assert_eq!(serde_json::to_string(&outcome).unwrap(), text);
     }
 }

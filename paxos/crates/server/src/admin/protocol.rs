@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::{report::FullReport, request::Request};
+use super::{report::Report, request::Request};
 use crate::{net::Secret, program::Program};
 
 /// The client side of administration over an application's own protocol. The subcommands use it, and so does a node
@@ -28,7 +28,7 @@ pub trait Protocol: Debug + Send + Sync {
     async fn send(&self, endpoint: &str, request: &Request, timeout: Duration) -> Result<Bytes, CallFailure>;
 
     /// The status of the node at `endpoint`.
-    async fn status(&self, endpoint: &str, timeout: Duration) -> Result<FullReport, CallFailure>;
+    async fn status(&self, endpoint: &str, timeout: Duration) -> Result<Report, CallFailure>;
 
     /// An endpoint as the user wrote it, in the form that the other methods take.
     fn normalize(&self, endpoint: &str) -> String {

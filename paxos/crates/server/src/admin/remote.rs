@@ -18,7 +18,7 @@ use super::{
     placement_report::NodePlacement,
     poison::PoisonReport,
     protocol::Protocol as _,
-    report::{FullReport, MemberReport, Report},
+    report::{MemberReport, Report},
     request::Action,
     rescuers::rescuers,
     skipping,
@@ -83,9 +83,7 @@ impl Admin {
     /// The report of each endpoint, and of each other member that they know.
     pub async fn status(&self) -> Vec<(String, Result<Report>)> {
         let answers = self.client().ask_cluster().await.into_iter();
-        answers
-            .map(|(endpoint, answer)| (endpoint, answer.map(|it| it.report).map_err(Failure::error)))
-            .collect()
+        answers.map(|(endpoint, answer)| (endpoint, answer.map_err(Failure::error))).collect()
     }
 
     /// The current members.
@@ -198,7 +196,7 @@ impl Admin {
             }
             _ => "",
         };
-        let connected = client::connect(self.dialer(&full.report).group(GROUP)?).await;
+        let connected = client::connect(self.dialer(&full).group(GROUP)?).await;
         connected.map_err(|error| Failure::error(format!("{advice}{error}")))
     }
 
@@ -206,7 +204,7 @@ impl Admin {
     pub async fn connect_shards<S: Service>(&self) -> Result<Shards<S>> {
         let full = self.any_status().await?;
         let count = shard_count(&full).ok_or_else(|| Failure::usage("the service is not sharded"))?;
-        self.dialer(&full.report).shards(count).map(|configs| Shards::new(configs, None))
+        self.dialer(&full).shards(count).map(|configs| Shards::new(configs, None))
     }
 
     fn dialer(&self, report: &Report) -> Dialer<'_> {
@@ -223,7 +221,7 @@ impl Admin {
     }
 
     /// The status of the first endpoint that answers.
-    pub(crate) async fn any_status(&self) -> Result<FullReport> {
+    pub(crate) async fn any_status(&self) -> Result<Report> {
         let ask = |endpoint, _, timeout| self.http.status(endpoint, timeout);
         with_failover(&self.http, &self.client().endpoints, self.timeout, Effect::Idempotent, ask).await
     }
@@ -282,7 +280,7 @@ impl Admin {
             reports.partition(|(endpoint, _)| endpoints.contains(endpoint));
         let rescuers = Some(rescuers(given, shard.map(|shard| shard.0))).filter(|it| !it.is_empty())?;
         let ready: Vec<_> =
-            others.into_iter().filter(|(_, full)| full.report.ready).map(|(it, _)| it.clone()).collect();
+            others.into_iter().filter(|(_, full)| full.ready).map(|(it, _)| it.clone()).collect();
         if !ready.is_empty()
             && let Ok(body) = self.begin_backup("backup", &ready, shard).await
         {
@@ -330,6 +328,6 @@ fn first(outcomes: Vec<Outcome>) -> Result<Outcome> {
 }
 
 /// `None` if the service is not sharded.
-fn shard_count(status: &FullReport) -> Option<u16> {
+fn shard_count(status: &Report) -> Option<u16> {
     u16::try_from(status.placement.as_ref()?.group_count).ok()?.checked_sub(1).filter(|count| *count > 0)
 }

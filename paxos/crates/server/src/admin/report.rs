@@ -11,65 +11,6 @@ use crate::{
     node_context::{LeaderChange, Second},
 };
 
-/// The whole JSON status of a node.
-// Later fields go here, because a new field of `Report` would break programs that construct one.
-#[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullReport {
-    /// The fields that every release has.
-    #[serde(flatten)]
-    pub report: Report,
-    /// The alarms with their kinds. Releases up to 0.2.5 omit it, and have only the [`sentences`](super::sentences).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) alarm_details: Option<Vec<AlarmReport>>,
-    /// The [`Condition`](paxos::node::Condition) of each replica that does not serve, by group. A later release may have more.
-    #[serde(default)]
-    pub(crate) conditions: BTreeMap<String, serde_json::Value>,
-    /// The identity of the cluster's bootstrap, once the node knows it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) identity: Option<String>,
-    /// Whether a node of another bootstrap with the same name contacts this one.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_rival: bool,
-    /// The last leadership transfer of each group that has had one since this node started.
-    #[serde(default)]
-    pub(crate) handovers: Vec<HandoverReport>,
-    /// What this node is doing about the membership, or why it waits.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) automatic_membership: Vec<String>,
-    /// The seconds of maintenance that are left, by node ID. Releases before 0.2.3 omit it.
-    #[serde(default)]
-    pub(crate) maintenance: Option<BTreeMap<String, u64>>,
-    /// Present with `--archive`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) archive: Option<ArchiveReport>,
-    /// Present in a sharded cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub placement: Option<PlacementReport>,
-    /// The application's own fields, which a client ignores.
-    #[serde(flatten, skip_deserializing)]
-    pub extra: serde_json::Map<String, serde_json::Value>,
-}
-
-impl FullReport {
-    /// For a node that reports nothing else.
-    pub(crate) fn of(report: Report) -> Self {
-        Self {
-            report,
-            alarm_details: None,
-            conditions: BTreeMap::new(),
-            identity: None,
-            has_rival: false,
-            handovers: Vec::new(),
-            automatic_membership: Vec::new(),
-            maintenance: None,
-            archive: None,
-            placement: None,
-            extra: serde_json::Map::new(),
-        }
-    }
-}
-
 /// An [`Alarm`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AlarmReport {
@@ -100,7 +41,7 @@ impl From<Alarm> for AlarmReport {
 }
 
 /// A completed leadership transfer.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct HandoverReport {
     pub group: u32,
     pub from: u64,
@@ -113,6 +54,7 @@ pub(crate) struct HandoverReport {
 
 /// The status of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Report {
     /// The node's ID.
     pub node_id: u64,
@@ -160,6 +102,36 @@ pub struct Report {
     /// The recent leader changes that this node has seen, oldest first.
     #[serde(default)]
     pub leader_changes: Vec<LeaderChange>,
+    /// The alarms with their kinds. Releases up to 0.2.5 omit it, and have only the [`sentences`](super::sentences).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) alarm_details: Option<Vec<AlarmReport>>,
+    /// The [`Condition`](paxos::node::Condition) of each replica that does not serve, by group. A later release may have more.
+    #[serde(default)]
+    pub(crate) conditions: BTreeMap<String, serde_json::Value>,
+    /// The identity of the cluster's bootstrap, once the node knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) identity: Option<String>,
+    /// Whether a node of another bootstrap with the same name contacts this one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_rival: bool,
+    /// The last leadership transfer of each group that has had one since this node started.
+    #[serde(default)]
+    pub(crate) handovers: Vec<HandoverReport>,
+    /// What this node is doing about the membership, or why it waits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) automatic_membership: Vec<String>,
+    /// The seconds of maintenance that are left, by node ID. Releases before 0.2.3 omit it.
+    #[serde(default)]
+    pub(crate) maintenance: Option<BTreeMap<String, u64>>,
+    /// Present with `--archive`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) archive: Option<ArchiveReport>,
+    /// Present in a sharded cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<PlacementReport>,
+    /// The application's own fields, which a client ignores.
+    #[serde(flatten, skip_deserializing)]
+    pub extra: serde_json::Map<String, serde_json::Value>,
 }
 
 /// The status of a node's replica of one group.
@@ -294,5 +266,35 @@ impl Report {
         let behind =
             |group: &GroupReport| Some(format!("group {}: {}", group.group, group.out_of_sync.as_ref()?));
         self.alarms.iter().cloned().chain(stopping).chain(self.groups.iter().filter_map(behind)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_of_0_2_6_is_read_and_written_unchanged() {
+        let text = concat!(
+            r#"{"node_id":1,"cluster_id":"428c47a2016b46aa","version":"0.2.6","storage":"wal","level":8,"#,
+            r#""uptime_seconds":2,"groups":[{"group":0,"is_leader":true,"leader":1,"ballot":{"round":1,"node":1},"#,
+            r#""standing":"voter","halted":false,"in_sync":true,"chosen":4,"applied":4,"lag":0,"snapshot":0,"#,
+            r#""first_slot":1,"last_slot":4,"damaged":0,"repaired":0,"digest":"66dd8b0789a6117f","#,
+            r#""hash":{"slot":4,"value":"7d45da1972ea55ba"},"membership_version":2,"members":[{"id":1,"#,
+            r#""address":"127.0.0.1:7101","role":"voter","matched":4,"alive":true,"resp":"127.0.0.1:6379","#,
+            r#""disk":"64258ddf19b85dba"}]}],"ready":true,"stopping":false,"alarms":[],"resp":"127.0.0.1:6379","#,
+            r#""http":"127.0.0.1:7201","clients":0,"data_bytes":0,"disk":[31867744256,238685429760],"#,
+            r#""traffic":[{"reads":0.0,"writes":0.0,"p50_ms":0.0,"p99_ms":0.0}],"leader_changes":[],"#,
+            r#""alarm_details":[],"conditions":{},"identity":"b3d81787ccaf1394","handovers":[],"maintenance":{},"#,
+            r#""archive":{"url":"file:///archive","history":"428c47a2016b46aa-b3d81787ccaf1394","covers":[0,0],"#,
+            r#""groups":[{"group":0,"slot":4,"time":1799183734631,"lag_ms":0,"alarm":null}]}}"#,
+        );
+        let mut report: Report = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&report).unwrap(), text);
+
+        report.extra.insert("own".into(), 1.into());
+        let extended = serde_json::to_string(&report).unwrap();
+        assert!(extended.ends_with(r#"]},"own":1}"#), "{extended}");
+        assert!(serde_json::from_str::<Report>(&extended).unwrap().extra.is_empty());
     }
 }

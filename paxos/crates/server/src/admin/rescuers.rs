@@ -5,16 +5,16 @@ use std::cmp::Reverse;
 use paxos::{alarm::AlarmKind, node::Condition};
 use serde::Deserialize as _;
 
-use super::report::{FullReport, GroupReport};
+use super::report::{GroupReport, Report};
 
 /// The endpoints that may provide a rescue of `group`, or of all groups: first those without a state that is known
 /// to be wrong, and of these the one that has applied the most.
 pub fn rescuers<'a>(
-    reports: impl IntoIterator<Item = (&'a String, &'a FullReport)>,
+    reports: impl IntoIterator<Item = (&'a String, &'a Report)>,
     group: Option<u32>,
 ) -> Vec<String> {
-    let rank = |(endpoint, full): (&String, &FullReport)| {
-        let replicas = || full.report.groups.iter().filter(|it| group.is_none_or(|group| group == it.group));
+    let rank = |(endpoint, full): (&String, &Report)| {
+        let replicas = || full.groups.iter().filter(|it| group.is_none_or(|group| group == it.group));
         let condition =
             |it: &GroupReport| Condition::deserialize(full.conditions.get(&it.group.to_string())?).ok();
         // A replica that has failed at a poison command can replay its log.
@@ -57,7 +57,7 @@ mod tests {
                     "digest": null, "membership_version": 1, "members": [],
                 }],
             });
-            (name.to_owned(), FullReport::deserialize(full).unwrap())
+            (name.to_owned(), Report::deserialize(full).unwrap())
         });
         let order = |group| rescuers(reports.iter().map(|(name, full)| (name, full)), group);
         assert_eq!(order(None), ["ahead", "behind", "withheld", "damaged"]);

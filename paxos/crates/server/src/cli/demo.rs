@@ -25,7 +25,7 @@ use tokio::{
 use super::status;
 use crate::{
     admin::{
-        Action, Outcome, Protocol, Report,
+        Action, Protocol, Report,
         client::{Client, exit_status, reports},
     },
     config::storage_engine,
@@ -295,7 +295,7 @@ impl Session {
     /// Transfers the leadership of all groups to `node`.
     async fn transfer(&self, node: u16) {
         let client = Client { timeout: Duration::from_secs(5), ..self.client(self.awake()) };
-        let outcomes = client.execute::<Outcome>(Action::Transfer { to: NodeId(node.into()) }).await;
+        let outcomes = client.execute(Action::Transfer { to: NodeId(node.into()) }).await;
         // `report_leader` prints the new leader.
         if let Err(failure) = outcomes.and_then(|outcomes| exit_status(&outcomes)) {
             print_line!("cannot make node {node} the leader: {failure}");
@@ -349,7 +349,7 @@ impl Session {
     /// Whether the first status is worth showing: nodes become ready shortly after the first election.
     async fn has_settled(&self) -> bool {
         let answers = self.client(self.awake()).ask_all().await;
-        answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|full| full.report.ready))
+        answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|full| full.ready))
             || self.started.elapsed() > STARTUP_TIMEOUT / 2
     }
 

@@ -34,14 +34,11 @@ impl Replicas {
             for placed in full.placement.iter().flat_map(|placement| &placement.groups) {
                 groups.entry(placed.group).or_insert(Self(Vec::new()));
             }
-            for replica in &full.report.groups {
+            for replica in &full.groups {
                 let Self(nodes) = groups.entry(replica.group).or_insert(Self(Vec::new()));
                 let node =
                     Client { group: Some(replica.group), timeout: node.timeout.max(TIMEOUT), ..node.clone() };
-                nodes.insert(
-                    if replica.in_sync { 0 } else { nodes.len() },
-                    (NodeId(full.report.node_id), node),
-                );
+                nodes.insert(if replica.in_sync { 0 } else { nodes.len() }, (NodeId(full.node_id), node));
             }
         }
         groups.retain(|group, _| client.group.is_none_or(|wanted| wanted == *group));

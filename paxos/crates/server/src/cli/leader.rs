@@ -64,7 +64,7 @@ pub(super) async fn snapshot(action: &SnapshotCommand, protocol: Arc<dyn Protoco
     let mut list = Vec::new();
     let mut exit = Ok(Exit::Ok);
     for (endpoint, node) in options.client(protocol).each_node() {
-        let status = match node.execute::<Outcome>(Action::Snapshot).await {
+        let status = match node.execute(Action::Snapshot).await {
             Ok(outcomes) => {
                 for outcome in &outcomes {
                     table.row([endpoint.clone(), outcome.group.to_string(), or_dash(outcome.snapshot)]);

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     admin::{
-        Action, Goal, Listing, Outcome, Protocol,
+        Action, Goal, Outcome, Protocol,
         client::{Client, exit_status},
         maintenance::Caveats,
     },
@@ -299,10 +299,10 @@ async fn maintain(
     Ok(Exit::Ok)
 }
 
-fn members(listings: &[Listing]) -> Table {
+fn members(outcomes: &[Outcome]) -> Table {
     let mut table =
         Table::new(&["GROUP", "NODE", "ADDRESS", "ROLE", "LEADER", "MATCHED", "ALIVE", "DISK", "PRIORITY"]);
-    for Listing { outcome, priorities } in listings {
+    for outcome in outcomes {
         for member in &outcome.members {
             let alive = member.alive.map(|alive| if alive { "yes" } else { "no" });
             table.row(vec![
@@ -314,7 +314,9 @@ fn members(listings: &[Listing]) -> Table {
                 or_dash(member.matched),
                 alive.unwrap_or("-").to_owned(),
                 member.disk.clone().unwrap_or_else(|| "-".into()),
-                or_dash(priorities.get(&member.id).copied().map(u64::from)),
+                or_dash(
+                    outcome.priorities.as_ref().and_then(|all| all.get(&member.id)).copied().map(u64::from),
+                ),
             ]);
         }
     }

@@ -1,9 +1,8 @@
 //! The flags that all client subcommands share.
 
-use std::{borrow::Borrow, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use clap::{Args, ValueEnum};
-use serde::Serialize;
 
 use crate::{
     admin::{
@@ -61,11 +60,7 @@ impl GroupOptions {
         Client { group: self.group, ..self.client.client(protocol) }
     }
 
-    pub(super) fn show<T: Serialize + Borrow<Outcome>>(
-        &self,
-        outcomes: &[T],
-        table: fn(&[T]) -> Table,
-    ) -> Result {
+    pub(super) fn show(&self, outcomes: &[Outcome], table: fn(&[Outcome]) -> Table) -> Result {
         match self.client.output {
             OutputFormat::Table => print(table(outcomes)),
             OutputFormat::Json => print_json(&outcomes),

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::options::{ClientOptions, OutputFormat};
 use crate::{
     admin::{
-        CallFailure, Diagnosis, FailureKind, FullReport, GroupReport, Health, Protocol, Report, Verdict,
+        CallFailure, Diagnosis, FailureKind, GroupReport, Health, Protocol, Report, Verdict,
         client::{Answer, Client, reports},
         is_majority_lost, sentences, witnesses,
     },
@@ -81,13 +81,10 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     for (endpoint, report) in answers {
         match report {
             Ok(full) => {
-                nodes.row(node_row(endpoint, &full.report).into_iter().take(node_columns));
+                nodes.row(node_row(endpoint, full).into_iter().take(node_columns));
                 let diagnosis = Diagnosis::of(program, full);
-                let shown = if can_rebuild {
-                    full.report.clone()
-                } else {
-                    without_rebuild_advice(program, &diagnosis)
-                };
+                let shown =
+                    if can_rebuild { full.clone() } else { without_rebuild_advice(program, &diagnosis) };
                 notes.extend(problems(&shown));
             }
             Err(error) => {
@@ -104,8 +101,7 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     }
     let answered: Vec<_> = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).collect();
     notes.extend(archive_summary(&answered));
-    let current =
-        answered.iter().filter(|full| full.placement.is_some()).max_by_key(|full| full.report.ready);
+    let current = answered.iter().filter(|full| full.placement.is_some()).max_by_key(|full| full.ready);
     notes.extend(
         current.and_then(|full| full.placement.as_ref()).map(|it| format!("placement: {}", it.summary())),
     );
@@ -226,7 +222,7 @@ fn replicas(reports: &[Diagnosis<'_>], wide: bool) -> Table {
 /// For a sharded cluster, the line that says what the verdict is about.
 fn scope(answers: &[Answer]) -> Option<String> {
     let answered = answers.iter().flat_map(|(_, answer)| answer);
-    let placement = answered.max_by_key(|full| full.report.ready)?.placement.as_ref()?;
+    let placement = answered.max_by_key(|full| full.ready)?.placement.as_ref()?;
     let up = placement.nodes.iter().filter(|node| node.alive != Some(false)).count();
     let all = placement.nodes.len();
     let groups = placement.group_count;
@@ -337,20 +333,20 @@ pub(super) async fn run(
     }
 }
 
-fn has_archive_alarm(nodes: &[&FullReport]) -> bool {
+fn has_archive_alarm(nodes: &[&Report]) -> bool {
     let mut groups = nodes.iter().filter_map(|node| node.archive.as_ref()).flat_map(|it| &it.groups);
     groups.any(|group| group.alarm.is_some()) || leader_without_archive(nodes).is_some()
 }
 
 /// A node that leads a group, but does not archive to the same URL as the first node that does.
-fn leader_without_archive(nodes: &[&FullReport]) -> Option<u64> {
+fn leader_without_archive(nodes: &[&Report]) -> Option<u64> {
     let url = &nodes.iter().find_map(|node| node.archive.as_ref())?.url;
-    let mut leaders = nodes.iter().filter(|node| node.report.groups.iter().any(|group| group.is_leader));
-    leaders.find(|node| node.archive.as_ref().is_none_or(|it| it.url != *url)).map(|node| node.report.node_id)
+    let mut leaders = nodes.iter().filter(|node| node.groups.iter().any(|group| group.is_leader));
+    leaders.find(|node| node.archive.as_ref().is_none_or(|it| it.url != *url)).map(|node| node.node_id)
 }
 
 /// The newest restorable time of a cluster, in one line. `None` if no node archives.
-fn archive_summary(nodes: &[&FullReport]) -> Option<String> {
+fn archive_summary(nodes: &[&Report]) -> Option<String> {
     let archives = || nodes.iter().filter_map(|node| node.archive.as_ref());
     let url = &archives().next()?.url;
     if let Some(node) = leader_without_archive(nodes) {
@@ -362,7 +358,7 @@ fn archive_summary(nodes: &[&FullReport]) -> Option<String> {
     // The nodes that have answered may lack some groups.
     let all: Vec<_> = match archives().find_map(|archive| archive.covers) {
         Some([first, last]) => (first..=last.min(u16::MAX.into())).collect(),
-        None => nodes.iter().flat_map(|it| &it.report.groups).map(|it| it.group).collect(),
+        None => nodes.iter().flat_map(|it| &it.groups).map(|it| it.group).collect(),
     };
     if let Some(unknown) = all.iter().find(|group| !led.contains_key(group)) {
         return Some(format!(

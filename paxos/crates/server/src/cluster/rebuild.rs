@@ -15,7 +15,7 @@ use super::{
     setup::Setup,
 };
 use crate::{
-    admin::{Diagnosis, FullReport, GroupReport, LocalNode, MemberReport, Protocol, witnesses},
+    admin::{Diagnosis, GroupReport, LocalNode, MemberReport, Protocol, Report, witnesses},
     error::StartError,
     manifest::Manifest,
     state_file,
@@ -105,24 +105,19 @@ fn bytes_on_other_disks(path: &Path, device: u64) -> u64 {
     }
 }
 
-async fn ask_peers(
-    setup: &Setup,
-    cluster: ClusterId,
-    own: &[Group],
-    protocol: &dyn Protocol,
-) -> Vec<FullReport> {
+async fn ask_peers(setup: &Setup, cluster: ClusterId, own: &[Group], protocol: &dyn Protocol) -> Vec<Report> {
     let ask = async |(node, address): (NodeId, String)| {
         let (owner, introduction) = probe(setup, &address).await.ok()?;
         let full = protocol.status(&introduction.clients, PEER_TIMEOUT).await.ok()?;
-        (owner == (Owner { cluster, node }) && full.report.node_id == node.0).then_some(full)
+        (owner == (Owner { cluster, node }) && full.node_id == node.0).then_some(full)
     };
     join_all(others(own).into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Whether the other members say that each group of this node has a majority in sync without it. A node that is
 /// quarantined itself is not ready, so two of them never count on each other.
-fn is_dispensable(setup: &Setup, own: &[Group], peers: &[FullReport]) -> bool {
-    let ready = peers.iter().filter(|full| full.report.ready);
+fn is_dispensable(setup: &Setup, own: &[Group], peers: &[Report]) -> bool {
+    let ready = peers.iter().filter(|full| full.ready);
     let ready: Vec<_> = ready.map(|full| Diagnosis::of(setup.program, full)).collect();
     let groups = || ready.iter().flat_map(|report| &report.groups);
     let is_own = |group: &&GroupReport| group.members.iter().any(|member| member.id == setup.config.id);

@@ -15,7 +15,7 @@ use paxos::{GroupId, NodeId, alarm::AlarmKind};
 use serde_json::{Value, json};
 
 use crate::{
-    admin::{Diagnosis, FullReport, Report, Verdict, sentences, witnesses},
+    admin::{Diagnosis, Report, Verdict, sentences, witnesses},
     program::Program,
 };
 
@@ -39,18 +39,17 @@ pub(crate) fn has_flag(query: Option<&str>, name: &str) -> bool {
 }
 
 /// 200 if every group has a leader and keeps up, otherwise 503. `is_verbose` adds the reasons.
-pub(crate) fn readyz(program: Program, status: &FullReport, is_verbose: bool) -> (StatusCode, String) {
-    let report = &status.report;
+pub(crate) fn readyz(program: Program, report: &Report, is_verbose: bool) -> (StatusCode, String) {
     let mut text = String::from(if report.ready { "ready\n" } else { "not ready\n" });
     if is_verbose {
         for group in &report.groups {
             let leader = group.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
             let _ = writeln!(text, "group {}: leader {leader}, {} slots to apply", group.group, group.lag);
         }
-        let diagnosis = Diagnosis::of(program, status);
+        let diagnosis = Diagnosis::of(program, report);
         let obstacles =
             diagnosis.alarms_of(AlarmKind::NotReady).map(|alarm| sentences::write(program, alarm));
-        let mut public = Report { alarms: obstacles.collect(), ..report.clone() };
+        let mut public = Report { alarms: obstacles.collect(), ..clone() };
         let alarms = report.alarms.len().saturating_sub(public.alarms.len());
         for group in public.groups.iter_mut().filter(|group| group.halted) {
             group.out_of_sync = Some(format!("it has halted: {SEE_STATUS}"));
@@ -75,13 +74,13 @@ pub(crate) fn page(program: Program, script: &str) -> Html<String> {
 }
 
 /// `/cluster`: the cluster's health and each node's report, to which the program adds `usage` and `history`.
-pub(crate) async fn overview<F: Future<Output = Result<FullReport, String>>>(
+pub(crate) async fn overview<F: Future<Output = Result<Report, String>>>(
     program: Program,
-    own: FullReport,
+    own: Report,
     fetch: impl Fn(NodeId, Duration) -> F,
 ) -> Value {
-    let asked = own.report.node_id;
-    let members = own.report.groups.iter().flat_map(|group| &group.members);
+    let asked = own.node_id;
+    let members = own.groups.iter().flat_map(|group| &group.members);
     let others: BTreeSet<u64> = members
         .filter(|member| !member.is_witness())
         .map(|member| member.id)
@@ -90,21 +89,21 @@ pub(crate) async fn overview<F: Future<Output = Result<FullReport, String>>>(
     let fetch = &fetch;
     let fetch = |id: u64| async move {
         let status = fetch(NodeId(id), REPORT_TIMEOUT).await?;
-        if status.report.node_id == id {
+        if status.node_id == id {
             Ok(status)
         } else {
-            Err(format!("node {} answers at its address", status.report.node_id))
+            Err(format!("node {} answers at its address", status.node_id))
         }
     };
     let fetched = join_all(others.iter().copied().map(fetch)).await;
-    let nodes: BTreeMap<u64, Result<FullReport, String>> =
+    let nodes: BTreeMap<u64, Result<Report, String>> =
         others.into_iter().zip(fetched).chain([(asked, Ok(own))]).collect();
     let reports: Vec<_> = nodes.values().flatten().map(|status| Diagnosis::of(program, status)).collect();
     let verdict = Verdict::of_nodes(program, &reports);
     let witnesses =
         witnesses::states(&reports).into_iter().map(|(id, state)| json!({"id": id, "witness": state}));
     let nodes = nodes.iter().map(|(id, result)| match result {
-        Ok(status) => json!({"id": id, "report": status.report}),
+        Ok(status) => json!({"id": id, "report": status}),
         Err(error) => json!({"id": id, "error": error}),
     });
     json!({"verdict": verdict, "asked": asked, "nodes": nodes.chain(witnesses).collect::<Vec<_>>()})

@@ -28,7 +28,7 @@ pub(super) async fn run(local: &LocalNode, view: &dyn View, election_timeout: Du
     local.context.state.wait_for(|state| state.stage != Stage::Starting).await;
     wait_for_links(local, began, election_timeout).await;
     loop {
-        let report = local.status(view).await.report;
+        let report = local.status(view).await;
         let is_catching_up = report.groups.iter().any(|it| !it.in_sync && !it.halted && it.leader.is_some());
         if report.ready || (began.elapsed() >= ELECTION_WAIT && !is_catching_up) {
             return local.context.state.advance(Event::CaughtUp);

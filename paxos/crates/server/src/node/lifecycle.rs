@@ -350,12 +350,12 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
 
     /// What `/status` reports.
     pub async fn status(&self) -> Report {
-        self.instance.full_status().await.report
+        self.instance.full_status().await
     }
 
     /// Whether `/readyz` passes.
     pub async fn is_ready(&self) -> bool {
-        self.instance.status().await.report.ready
+        self.instance.status().await.ready
     }
 
     /// Whether `/livez` passes.

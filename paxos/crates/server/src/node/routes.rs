@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::{commit_indexes, running::Running};
 use crate::{
-    admin::{self, FullReport, Http, LocalNode},
+    admin::{self, Http, LocalNode, Report},
     draining::Draining,
     http::{self, Site},
     http_error::HttpError,
@@ -43,16 +43,16 @@ type Node = State<Arc<Instance>>;
 
 impl Instance {
     /// Without the size of the data.
-    pub(super) async fn status(&self) -> FullReport {
+    pub(super) async fn status(&self) -> Report {
         let mut status = self.local.status(&*self.running).await;
         self.running.amend(&mut status);
         status
     }
 
-    pub(super) async fn full_status(&self) -> FullReport {
+    pub(super) async fn full_status(&self) -> Report {
         let data_bytes = self.running.data_bytes().await;
         let mut status = self.status().await;
-        status.report.data_bytes = data_bytes;
+        status.data_bytes = data_bytes;
         status
     }
 
@@ -223,14 +223,14 @@ async fn readiness(State(node): Node, RawQuery(query): RawQuery) -> (StatusCode,
 }
 
 async fn traffic(State(node): Node) -> (StatusCode, &'static str) {
-    if node.local.takes_traffic(&*node.running, &node.status().await.report) && !node.is_witness {
+    if node.local.takes_traffic(&*node.running, &node.status().await) && !node.is_witness {
         (StatusCode::OK, "ok\n")
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "not serving; see /readyz?verbose, and the alarms in /status\n")
     }
 }
 
-async fn status(State(node): Node) -> Json<FullReport> {
+async fn status(State(node): Node) -> Json<Report> {
     Json(node.full_status().await)
 }
 
@@ -242,8 +242,8 @@ async fn chosen(State(node): Node) -> Response {
 async fn overview(State(node): Node, headers: HeaderMap) -> Json<Value> {
     let Instance { local, running, .. } = &*node;
     let own = node.full_status().await;
-    let (usage, history) = running.page_data(&own.report).await;
-    let fetch = |other, timeout| running.status_of(local, other, &headers, timeout);
+    let (usage, history) = running.page_data(&own).await;
+    let fetch = |other, timeout| running.report_of(local, other, &headers, timeout);
     let placement = json!(own.placement);
     let mut overview = http::overview(local.context.program, own, fetch).await;
     overview["usage"] = usage;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::commit_indexes;
 use crate::{
-    admin::{FullReport, LocalNode, Report, View},
+    admin::{LocalNode, Report, View},
     failure::Result,
     http::PoolEvent,
     state::NodeState,
@@ -54,7 +54,7 @@ pub trait Running: View + 'static {
     /// Completes the [status](LocalNode::status) for `/status` and `/readyz`. It must not block.
     ///
     /// A sentence that it adds to the alarms is only listed. [`LocalNode::set_alarm`] also logs it and fires an alert.
-    fn amend(&self, _status: &mut FullReport) {}
+    fn amend(&self, _status: &mut Report) {}
 
     /// The size of the data on this node, which `/readyz` does not wait for.
     async fn data_bytes(&self) -> u64 {
@@ -95,18 +95,6 @@ pub trait Running: View + 'static {
         _headers: &HeaderMap,
         timeout: Duration,
     ) -> Result<Report, String> {
-        Ok(node.status_over_http(other, timeout).await?.report)
-    }
-
-    /// Like [`report_of`](Self::report_of), with the kinds of the alarms.
-    #[doc(hidden)]
-    async fn status_of(
-        &self,
-        node: &LocalNode,
-        other: NodeId,
-        headers: &HeaderMap,
-        timeout: Duration,
-    ) -> Result<FullReport, String> {
-        self.report_of(node, other, headers, timeout).await.map(FullReport::of)
+        node.status_over_http(other, timeout).await
     }
 }

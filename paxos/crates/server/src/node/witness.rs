@@ -16,7 +16,7 @@ use super::{
     stages::{Opening, Starting},
 };
 use crate::{
-    admin::{FullReport, LocalNode, Protocol, View, witnesses::Announcement},
+    admin::{LocalNode, Protocol, Report, View, witnesses::Announcement},
     backup::BackupFormat,
     error::StartError,
     failure::Result,
@@ -109,8 +109,9 @@ impl View for Logs {
 /// A witness takes no administrative requests, so the other nodes report its condition.
 async fn announce(local: LocalNode, logs: Logs) {
     while !local.is_stopping() {
-        let FullReport { report, automatic_membership, .. } = local.status(&logs).await;
-        let condition = Announcement::of(&report.groups, &[report.alarms, automatic_membership].concat());
+        let report = local.status(&logs).await;
+        let condition =
+            Announcement::of(&report.groups, &[report.alarms, report.automatic_membership].concat());
         let condition = serde_json::json!(condition).to_string();
         if let Some(Err(error)) = local.context.consensus.upgrade().map(|node| node.announce(condition)) {
             tracing::error!(%error, "cannot announce this node's status to its peers");
@@ -154,9 +155,9 @@ impl Running for Voting {
         }
     }
 
-    fn amend(&self, status: &mut FullReport) {
-        status.report.alarms.append(&mut status.automatic_membership);
-        status.report.disk = self.disk();
+    fn amend(&self, status: &mut Report) {
+        status.alarms.append(&mut status.automatic_membership);
+        status.disk = self.disk();
     }
 
     async fn metrics(&self, to: &mut Exposition) {

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -11,11 +10,11 @@ use axum::{
     Router,
     body::Body,
     extract::{Path, RawQuery, State},
-    http::{HeaderMap, StatusCode},
+    http::StatusCode,
     routing::post,
 };
 use paxos::{
-    Group, GroupId, NodeId,
+    Group, GroupId,
     metrics::{Exposition, Kind},
     placement::{Map, Placement},
 };
@@ -28,7 +27,7 @@ use super::{
     state::Serving,
 };
 use crate::{
-    admin::{FullReport, LocalNode, View},
+    admin::{LocalNode, Report, View},
     backup::{file::BackupHeader, poison_caveat, rescue_caveat, stream},
     failure::Result,
     http_error::HttpError,
@@ -148,17 +147,7 @@ impl Running for RunningService {
         Ok(())
     }
 
-    async fn status_of(
-        &self,
-        node: &LocalNode,
-        other: NodeId,
-        _: &HeaderMap,
-        timeout: Duration,
-    ) -> Result<FullReport, String> {
-        node.status_over_http(other, timeout).await
-    }
-
-    fn amend(&self, FullReport { report, .. }: &mut FullReport) {
+    fn amend(&self, report: &mut Report) {
         let (active, own) = self.versions();
         report.level = active.try_into().unwrap_or(u16::MAX);
         report.level_obstacle =
