@@ -38,6 +38,8 @@
 //! exception is that `sqlite` and `leveldb` fail if another program uses up the space after they have checked
 //! for it and before they write.
 
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "kv")]
 pub mod kv;
 mod log;
@@ -46,15 +48,14 @@ mod page_checksums;
 #[cfg(feature = "sql")]
 pub mod sql;
 #[cfg(feature = "verified-redb")]
-#[doc(hidden)]
-pub mod verified_redb;
+mod verified_redb;
 
 #[cfg(feature = "leveldb")]
 pub use self::log::LevelDb;
 #[cfg(feature = "sqlite")]
 pub use self::log::Sqlite;
+#[cfg(feature = "wal")]
+pub use self::log::Wal;
 pub use self::log::{Backend, UnknownBackend, open};
 #[cfg(feature = "memory")]
 pub use self::log::{Memory, MemoryDisk};
-#[cfg(feature = "wal")]
-pub use self::log::{Wal, WalOptions};

@@ -15,6 +15,7 @@ use std::{
 
 use criterion::{Criterion, SamplingMode, Throughput};
 use paxos::plugins::Plugins;
+use paxos_backends::internal::engines;
 use paxos_server::{
     Server,
     kv::{self, EnginePlugin},
@@ -34,7 +35,7 @@ pub fn compare(plugins: Plugins) -> ExitCode {
     }
     let mut criterion = Criterion::default().configure_from_args();
     for megabytes in env::var("PAXOS_BENCH_MB").as_deref().unwrap_or("100").split(',') {
-        for engine in kv::engines(plugins) {
+        for engine in engines(plugins) {
             measure(&mut criterion, engine, megabytes.parse().expect("PAXOS_BENCH_MB lists numbers"));
         }
     }

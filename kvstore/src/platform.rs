@@ -5,8 +5,11 @@ use std::{io, path::Path, time::Duration};
 use futures_util::future::BoxFuture;
 use kvstore_blobs::Engine;
 use paxos::plugins::Plugins;
-use paxos_server::platform;
-pub(crate) use paxos_server::platform::{Stage, Startup, System};
+use paxos_server::internal;
+pub(crate) use paxos_server::{
+    internal::System,
+    platform::{Stage, Startup},
+};
 use tokio::task::JoinError;
 
 use crate::{
@@ -16,7 +19,7 @@ use crate::{
 };
 
 /// The machine of one node, which a simulation replaces.
-pub(crate) trait Platform: platform::Platform {
+pub(crate) trait Platform: internal::Platform {
     /// The plug-ins that the program has registered.
     fn plugins(&self) -> Plugins {
         Plugins::default()
@@ -45,7 +48,7 @@ impl dyn Platform {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
-        (self as &dyn platform::Platform).blocking(job).await
+        (self as &dyn internal::Platform).blocking(job).await
     }
 }
 

@@ -20,12 +20,14 @@
 //!
 //! | feature | type | for |
 //! |---|---|---|
-//! | `in-process` (default) | [`in_process::Network`] | tests and embedding: all nodes in one process, with partitions, loss and delay on request |
+//! | `in-process` (default) | [`in_process::Network`] | tests and embedding: all nodes in one process, with partitions, and [loss and delay](in_process::Faults) on request |
 //! | `tcp` | [`tcp::Tcp`] | nodes on different machines |
 //! | `tcp` | [`client::Client`] | processes outside the cluster |
 //! | `tcp`, `tls` | [`tcp::Security`] | TCP with a password; with mutual TLS |
+//! | `tls` | [`tls::Credentials`] | the certificates for that, which can be reloaded while in use |
 //!
-//! `Client` is for state machines that are not services.
+//! `Client` is for state machines that are not services, which a node offers with [`client::Server::serve`] or
+//! [`serve_untyped`](client::Server::serve_untyped).
 //!
 //! Both transports pass `paxos::testing::transport`, the conformance suite of the `Transport` trait.
 
@@ -35,6 +37,9 @@
 pub mod client;
 #[cfg(feature = "in-process")]
 pub mod in_process;
+#[cfg(feature = "tcp")]
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "tcp")]
 mod lock;
 #[cfg(feature = "tcp")]

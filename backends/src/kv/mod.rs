@@ -24,7 +24,7 @@ mod memory;
 mod record;
 #[cfg(feature = "redb")]
 mod redb;
-mod selection;
+pub(crate) mod selection;
 mod service;
 mod snapshot;
 mod store;
@@ -38,8 +38,6 @@ pub use self::conformance::check_engine;
 pub use self::leveldb::LEVELDB;
 #[cfg(feature = "redb")]
 pub use self::redb::REDB;
-#[doc(hidden)]
-pub use self::selection::{Selection, engines};
 pub use self::{
     engine::{Engine, EnginePlugin, EngineView, Scan, Visit},
     fault::{Error, Fault},

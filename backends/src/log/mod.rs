@@ -17,7 +17,7 @@ mod selection;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 #[cfg(feature = "wal")]
-mod wal;
+pub(crate) mod wal;
 
 #[cfg(feature = "leveldb")]
 pub use self::leveldb::LevelDb;
@@ -26,7 +26,7 @@ pub use self::memory::{Memory, MemoryDisk};
 #[cfg(feature = "sqlite")]
 pub use self::sqlite::Sqlite;
 #[cfg(feature = "wal")]
-pub use self::wal::{Wal, WalOptions};
+pub use self::wal::Wal;
 pub use self::{
     backend::{Backend, UnknownBackend},
     selection::open,

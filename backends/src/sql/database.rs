@@ -43,7 +43,6 @@ pub fn open<S: SqlService>(
 }
 
 /// Like [`open`], for a node whose peers can replace a file that is too damaged to be opened. That file is kept.
-#[doc(hidden)]
 pub fn open_replaceable<S: SqlService>(
     path: &Path,
     options: Options,

@@ -7,8 +7,15 @@
 //! The manual has a tutorial, the rules for deterministic SQL, and the procedures for backup and repair:
 //! `paxos/book/library/sqlite.md`.
 //!
-//! Without `paxos-server`, call `Database::migrate` at every start, or `Database::migrate_at` if a script reads the
-//! clock, or if release 0.2.1 imported the orphans.
+//! A program without `paxos-server` does the work of its subcommands itself:
+//!
+//! | to | call |
+//! |---|---|
+//! | find what will not work in an existing file | [`check`] |
+//! | start from that file, or from a copy | [`import`], [`import_from`] |
+//! | migrate the schema, at every start | [`Database::migrate`]; [`Database::migrate_at`] if a script reads the clock, or if release 0.2.1 imported the orphans |
+//! | back up, verify or shrink the file | [`Database::backup`], [`Database::verify`], [`Database::vacuum`] |
+//! | compare the rows of the replicas | [`Database::fingerprint_replicas`], which returns a [`Fingerprint`] |
 //!
 //! # Errors
 //!
@@ -31,7 +38,7 @@
 mod behavior;
 mod checksums;
 mod contents;
-mod database;
+pub(crate) mod database;
 mod digest;
 mod error;
 mod extensions;
@@ -43,7 +50,7 @@ mod fingerprint;
 mod indexes;
 mod integrity;
 mod machine;
-mod migration;
+pub(crate) mod migration;
 mod migrator;
 mod options;
 mod orphans;
@@ -70,11 +77,6 @@ mod writer;
 
 pub use sqlx;
 
-#[doc(hidden)]
-pub use self::{
-    database::open_replaceable,
-    migration::{describe_builtin, migration_commands},
-};
 pub use self::{
     database::{Database, check, import, import_from, open},
     error::Error,

@@ -8,7 +8,10 @@ use paxos::{
     storage::{Finding, Owner, Recovered, StorageError, WriteBatch},
     testing::storage::{Place, flip_in_files},
 };
-use paxos_backends::{LevelDb, Memory, MemoryDisk, Sqlite, Wal, WalOptions};
+use paxos_backends::{
+    LevelDb, Memory, MemoryDisk, Sqlite, Wal,
+    internal::{WalOptions, open_leveldb_with_fault, open_wal, open_wal_with_fault},
+};
 use tempfile::TempDir;
 
 paxos::storage_conformance!(memory, InMemory::default);
@@ -129,12 +132,12 @@ impl Default for SmallSegments {
 impl Place for SmallSegments {
     fn open(&mut self, owner: Owner) -> Result<Box<dyn Storage>, StorageError> {
         let options = WalOptions::default().segment_bytes(16 << 10);
-        Ok(Box::new(Wal::open_with(self.0.path(), owner, options)?))
+        Ok(Box::new(open_wal(self.0.path(), owner, options)?))
     }
 
     fn open_failing(&mut self, owner: Owner, call: u64) -> Option<Result<Box<dyn Storage>, StorageError>> {
         let options = WalOptions::default().segment_bytes(16 << 10);
-        let opened = Wal::open_with_fault(self.0.path(), owner, options, call);
+        let opened = open_wal_with_fault(self.0.path(), owner, options, call);
         Some(opened.map(|storage| -> Box<dyn Storage> { Box::new(storage) }))
     }
 
@@ -158,7 +161,7 @@ impl Place for LevelDbPlace {
     }
 
     fn open_failing(&mut self, owner: Owner, call: u64) -> Option<Result<Box<dyn Storage>, StorageError>> {
-        let opened = LevelDb::open_with_fault(self.0.path(), owner, call);
+        let opened = open_leveldb_with_fault(self.0.path(), owner, call);
         Some(opened.map(|storage| -> Box<dyn Storage> { Box::new(storage) }))
     }
 

@@ -10,7 +10,10 @@ use paxos::{
     GroupId, StorageError,
     testing::storage::crashes::{act_as_writer, whole_batches, writer},
 };
-use paxos_backends::{Backend, LevelDb, Sqlite, Wal, WalOptions};
+use paxos_backends::{
+    Backend, LevelDb, Sqlite, Wal,
+    internal::{WalOptions, open_wal},
+};
 use paxos_testkit::search;
 
 use crate::{
@@ -23,7 +26,7 @@ paxos::storage_crash_conformance!(leveldb, |directory, owner| LevelDb::open(dire
 paxos::storage_crash_conformance!(sqlite, |directory, owner| Sqlite::open(directory, owner));
 // Small segments make the log change segments constantly.
 paxos::storage_crash_conformance!(wal_of_small_segments, |directory, owner| {
-    Wal::open_with(directory, owner, WalOptions::default().segment_bytes(16 << 10))
+    open_wal(directory, owner, WalOptions::default().segment_bytes(16 << 10))
 });
 
 const BACKEND: &str = "PAXOS_TEST_BACKEND";

@@ -8,7 +8,10 @@ use paxos::{
     node::Config,
     testing::storage::{Endurance, Model, directory_bytes},
 };
-use paxos_backends::{Backend, Wal, WalOptions};
+use paxos_backends::{
+    Backend, Wal,
+    internal::{WalOptions, open_wal},
+};
 use paxos_testkit::search;
 use paxos_transports::Network;
 use rusty_leveldb::{DB, LdbIterator, Options};
@@ -28,7 +31,7 @@ fn no_backend_keeps_growing() {
         let open = |owner| -> Result<Box<dyn paxos::Storage>, _> {
             match backend {
                 Backend::Wal => {
-                    Ok(Box::new(Wal::open_with(path, owner, WalOptions::default().segment_bytes(4 << 20))?))
+                    Ok(Box::new(open_wal(path, owner, WalOptions::default().segment_bytes(4 << 20))?))
                 }
                 _ => paxos_backends::open(backend, path, owner),
             }

@@ -21,8 +21,9 @@ use paxos::{
 };
 use paxos_backends::{
     Memory,
+    internal::Selection,
     kv::{
-        self, EnginePlugin, Error, Fault, KvMachine, KvService, Outcome, Selection, Table, Transaction, View,
+        self, EnginePlugin, Error, Fault, KvMachine, KvService, Outcome, Table, Transaction, View,
         check_engine,
     },
 };

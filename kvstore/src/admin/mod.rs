@@ -7,9 +7,12 @@ pub(crate) mod protocol;
 pub(crate) mod status;
 mod view;
 
-pub use paxos_server::admin::{
-    BallotReport, FetchReport, GroupReport, HashReport, Health, LeaderChange, MemberReport, Outcome, Reason,
-    Report, Second,
+pub use paxos_server::{
+    admin::{
+        BallotReport, FetchReport, GroupReport, HashReport, LeaderChange, MemberReport, Outcome, Reason,
+        Report, Second,
+    },
+    internal::Health,
 };
 
 pub(crate) use self::{prometheus::expose, view::ClientView};

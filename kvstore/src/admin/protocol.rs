@@ -7,7 +7,8 @@ use bytes::Bytes;
 use paxos::{NodeId, plugins::Plugins};
 use paxos_server::{
     Program,
-    admin::{Action, CONNECT_TIMEOUT, CallFailure, Goal, PlacementChange, Protocol, Report, Request},
+    admin::{Action, CallFailure, Goal, PlacementChange, Protocol, Report, Request},
+    internal::CONNECT_TIMEOUT,
 };
 
 use crate::{

@@ -8,8 +8,7 @@ use std::{
 use clap::{Args, ValueEnum};
 use paxos_server::{
     Exit, Failure,
-    cli::ClientOptions,
-    terminal::{NewFile, open_input},
+    internal::{ClientOptions, NewFile, open_input},
 };
 
 use crate::{

@@ -9,8 +9,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use clap::Subcommand;
 use paxos_server::{
     Exit, Failure,
-    cli::{ClientOptions, OutputFormat},
-    terminal::{print_bytes, print_json},
+    internal::{ClientOptions, OutputFormat, print_bytes, print_json},
 };
 use serde_json::json;
 

@@ -5,14 +5,14 @@ use std::path::Path;
 /// Prints a line to standard output.
 macro_rules! print_line {
     ($($text:tt)*) => {
-        paxos_server::terminal::print(format_args!("{}\n", format_args!($($text)*)))
+        paxos_server::internal::print(format_args!("{}\n", format_args!($($text)*)))
     };
 }
 
 /// Prints a line to standard error.
 macro_rules! eprint_line {
     ($($text:tt)*) => {
-        paxos_server::terminal::errors().write(format!("{}\n", format_args!($($text)*)).as_bytes())
+        paxos_server::internal::errors().write(format!("{}\n", format_args!($($text)*)).as_bytes())
     };
 }
 

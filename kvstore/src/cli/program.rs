@@ -14,7 +14,7 @@ use paxos_server::{
     admin::Protocol,
     backup::BackupFormat,
     cli::{self, CommandLine, Demo, Settings},
-    terminal::{block_on, unless_interrupted},
+    internal::{block_on, unless_interrupted},
 };
 
 use super::{

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use kvstore_engine::Flags;
 use paxos::plugins::Plugins;
-use paxos_server::{
-    admin::{Effect, with_failover},
-    cli::ClientOptions,
-};
+use paxos_server::internal::{ClientOptions, Effect, with_failover};
 
 use crate::{
     admin::protocol,

@@ -10,7 +10,7 @@ use kvstore_engine::eviction::EvictionPolicy;
 use paxos::plugins::Plugins;
 use paxos_server::{
     Failure, NodeConfig, Server,
-    cli::{duration, listener, show_only},
+    internal::{duration, listener, show_only},
 };
 
 use super::credentials::{TlsOptions, read_password};

@@ -6,7 +6,8 @@ use bytes::BytesMut;
 use futures_util::StreamExt as _;
 use paxos_server::{
     admin::{CallFailure, FailureKind},
-    net::{Duplex, host},
+    internal::host,
+    net::Duplex,
 };
 use paxos_transports::tcp::Stream;
 use serde::de::DeserializeOwned;

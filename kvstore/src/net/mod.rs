@@ -10,11 +10,11 @@ mod login;
 pub(crate) mod node_tls;
 pub(crate) mod tls;
 
-pub(crate) use paxos_server::net::{
-    Accepted, Acceptor, Duplex, ListenerKind, ListenerSet, decode_text, host, is_address, is_loopback,
-    is_wildcard,
-};
 pub use paxos_server::{CertificateError, Certificates, PeerTls, Secret, SecretError};
+pub(crate) use paxos_server::{
+    internal::{decode_text, host, is_address, is_loopback, is_wildcard},
+    net::{Accepted, Acceptor, Duplex, ListenerKind, ListenerSet},
+};
 
 pub(crate) use self::login::default_login;
 pub(crate) use self::{

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use paxos::metrics::{Exposition, Kind};
-use paxos_server::Certificates;
+use paxos_server::internal::expose_certificates;
 use paxos_transports::tcp::Security;
 
 use super::tls::certificates;
@@ -41,7 +41,7 @@ impl NodeTls {
             "kvstore_tls_ca_expiry_seconds",
             "kvstore_tls_certificate_refused",
         ];
-        Certificates::expose(certificates(), to, names);
+        expose_certificates(certificates(), to, names);
         to.family(
             "kvstore_tls_peers_in_the_clear",
             Kind::Gauge,

@@ -7,6 +7,7 @@ use paxos_server::{
     Failure, Server,
     admin::Protocol,
     backup::BackupFormat,
+    internal,
     node::{Application, Clients, Exposure, Layout, Opening, Ports, Running, Starting},
 };
 
@@ -51,7 +52,7 @@ impl Application for Store {
         layout.groups = self.config.groups;
         layout.is_sharded = self.config.sharded;
         layout.log = "";
-        layout.records_peer_tls = true;
+        internal::record_peer_tls(&mut layout);
         layout.state = ValueDirectory::built_in_stores().collect();
         layout.peer_connections = open_files::peer_connections(&self.config);
         layout
@@ -138,6 +139,7 @@ impl Application for Store {
         let addresses = bound.addresses(&config, &starting.peer, starting.http);
         let serving = Serving::start(config, addresses, machines, starting).await?;
         let operators = Arc::new(Operators(Arc::clone(&serving.server)));
+        internal::set_page(starting, operators.clone());
         Ok((Arc::new(serving), operators))
     }
 }

@@ -8,7 +8,7 @@ use paxos::plugins::Plugins;
 use paxos_backends::Backend;
 use paxos_server::{
     ArchiveConfig, Automatic, Failure, NodeConfig, Program,
-    net::{check_advertised, check_listener},
+    internal::{check_advertised, check_for_server, check_listener, hold_rollback, set_platform},
 };
 
 use super::{ValueStorage, error::Cause};
@@ -239,11 +239,11 @@ impl Config {
         config.monitor_password.clone_from(&self.monitor_password);
         config.allow_unauthenticated_access = self.allow_unauthenticated_access;
         config.allow_unauthenticated_peers = self.allow_unauthenticated_peers;
-        config.holds_rollback = self.server.upgrade.hold_level;
+        hold_rollback(&mut config, self.server.upgrade.hold_level);
         config.certificates = net::certificates().cloned();
         config.tls_peers = Some(self.tls.peers);
         config.tls_peer_name.clone_from(&self.tls.peer_name);
-        config.platform = Some(self.platform.clone());
+        set_platform(&mut config, self.platform.clone());
         config
     }
 
@@ -299,7 +299,8 @@ impl Config {
         let serves_tls = self.tls.resp.is_some() || self.tls.http.is_some() || self.tls.peers != PeerTls::Off;
         let ignored = (!self.storage.is_durable() && self.server.room.min_free_disk.is_some())
             .then(|| "--min-free-disk is ignored with --storage memory".to_owned());
-        let defect = certificate.filter(|_| serves_tls).and_then(|it| it.check_for_server(self.host()).err());
+        let defect =
+            certificate.filter(|_| serves_tls).and_then(|it| check_for_server(it, self.host()).err());
         let defect = defect.map(|defect| {
             format!(
                 "other nodes, the kvstore command and many clients will reject this certificate: {defect}"

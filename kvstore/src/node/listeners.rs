@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use paxos_server::{net, node::Ports};
+use paxos_server::{internal, node::Ports};
 
 use super::config::Config;
 use crate::{
@@ -60,7 +60,7 @@ impl Bound {
     /// The addresses to advertise, given the advertised `peer` address.
     pub(super) fn addresses(&self, config: &Config, peer: &str, http: Option<SocketAddr>) -> Addresses {
         let main = |bound: Option<SocketAddr>, configured, advertised: &Option<String>| {
-            let derived = bound.map(|bound| net::advertised(configured, bound, peer));
+            let derived = bound.map(|bound| internal::advertised(configured, bound, peer));
             advertised.clone().or(derived).unwrap_or_default()
         };
         // The other listeners for Redis clients default to the host of `--advertise-resp`.
@@ -70,7 +70,7 @@ impl Bound {
         ) {
             (Some(advertised), _) => advertised.clone(),
             (None, Some(resp)) => format!("{}:{}", host(resp), bound.port()),
-            (None, None) => net::advertised(configured, bound, peer),
+            (None, None) => internal::advertised(configured, bound, peer),
         };
         let advertised_tls =
             if config.resp.is_some() { &config.advertise_tls_resp } else { &config.advertise_resp };

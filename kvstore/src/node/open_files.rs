@@ -1,7 +1,7 @@
 //! The budget of file descriptors: the node reserves what it needs, and clients get the rest.
 
 use paxos::MAX_MEMBERS;
-use paxos_server::{node::Layout, platform::raise_open_files};
+use paxos_server::{internal::raise_open_files, node::Layout};
 use rustix::process::{Resource, getrlimit};
 
 use super::{config::Config, error::Cause};

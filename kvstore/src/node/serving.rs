@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use kvstore_engine::{Machine, NodeAddresses};
 use paxos::Read;
-use paxos_server::{Failure, admin::Stop, node::Starting};
-use paxos_transports::tcp::Keyring;
+use paxos_server::{Failure, admin::Stop, internal::peer_keyring, node::Starting};
+use paxos_transports::internal::Keyring;
 
 use super::{
     config::Config,
@@ -105,7 +105,7 @@ impl Serving {
             sharding,
             has_seeds,
             password,
-            keyring: starting.keyring.clone(),
+            keyring: peer_keyring(starting),
         })
     }
 

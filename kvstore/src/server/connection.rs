@@ -8,7 +8,7 @@ use std::{
 };
 
 use kvstore_engine::Flags;
-use paxos_transports::tcp::Ticket;
+use paxos_transports::internal::Ticket;
 use tokio::{
     sync::futures::Notified,
     time::{Instant, timeout, timeout_at},

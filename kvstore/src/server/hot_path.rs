@@ -17,7 +17,7 @@ use paxos::{
     ClusterId, GroupId, Member, Membership, Node, NodeId, node::Config, sessions::Sessions, storage::Owner,
 };
 use paxos_backends::Memory;
-use paxos_server::net::Listeners;
+use paxos_server::internal::{Listeners, listener_set};
 use paxos_transports::tcp::{Tcp, TcpConfig};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -94,7 +94,7 @@ async fn started() -> (SocketAddr, Vec<Node>) {
         };
         let server = Arc::new(Server::new(settings, Options::default(), vec![group]));
         let ports = Ports {
-            data: ListenerSet::of(Listeners::from(listener)),
+            data: listener_set(Listeners::from(listener)),
             sentinel: ListenerSet::default(),
             is_sentinel_public: false,
         };

@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
-use paxos_transports::tcp::Evictable;
+use paxos_transports::internal::Evictable;
 use tokio::task::JoinSet;
 
 use super::{

@@ -5,7 +5,7 @@ use std::{convert::Infallible, io, time::Duration};
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use paxos_transports::tcp::{Evictable, Ticket};
+use paxos_transports::internal::{Evictable, Ticket};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::sleep,

@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::future::Abortable;
 use paxos::alarm::AlarmKind;
-use paxos_transports::tcp::{Evictable, Ticket};
+use paxos_transports::internal::{Evictable, Ticket};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use kvstore_engine::NodeAddresses;
 use paxos::{ClusterId, NodeId, node::Read};
-use paxos_server::net::Listeners;
+use paxos_server::internal::{Listeners, listener_set};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -47,7 +47,7 @@ async fn start(waiting: BufferLimits) -> (Arc<Server>, SocketAddr, JoinHandle<()
     let address = listener.local_addr().unwrap();
     let ports = Ports {
         is_sentinel_public: false,
-        data: ListenerSet::of(Listeners::from(listener)),
+        data: listener_set(Listeners::from(listener)),
         sentinel: ListenerSet::default(),
     };
     let stop = server.services.shutdown.clone().cancelled_owned();

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{ReadError, StateMachine as _, node::Read};
-use paxos_server::backup::rescue_caveat;
+use paxos_server::internal::rescue_caveat;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::{

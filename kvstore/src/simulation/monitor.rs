@@ -4,7 +4,7 @@ use std::{convert::Infallible, time::Duration};
 
 use futures_util::future::join_all;
 use paxos::Group;
-use paxos_server::admin::{Report, Verdict};
+use paxos_server::{admin::Report, internal::Verdict};
 use serde::Deserialize as _;
 use serde_json::Value as Json;
 use tokio::time::Instant;

@@ -14,7 +14,7 @@ use paxos::{
     NodeId, Transport, TransportError,
     transport::{Inbox, Outgoing, Peer, SendError},
 };
-use paxos_server::net::Listener;
+use paxos_server::internal::Listener;
 use paxos_transports::{
     in_process::{self, Faults, InProcess},
     tcp::Introduction,

@@ -216,7 +216,7 @@ fn certificates_close_the_peer_port_to_plaintext_and_to_clients_also_after_a_res
     assert!(refused.contains("does not speak TLS, which this node requires"), "{refused}");
     let pair = (set.join("client.crt"), set.join("client.key"));
     let client = Certificates::from_files(Some(pair), Some(set.join("ca.crt"))).expect("certificates");
-    let security = client.security(None, true).expect("mutual TLS");
+    let security = paxos_server::internal::peer_security(&client, None).expect("mutual TLS");
     let refused = runtime.block_on(security.introduction(&cluster.peer(1), TIMEOUT)).expect_err("a client");
     assert!(refused.to_string().contains("is not for 'kvstore-node'"), "{refused}");
 }

@@ -22,6 +22,7 @@ use paxos_transports::{
     Network,
     client::{self, ClientConfig, Server, ServerConfig},
     in_process::Faults,
+    internal::{pipe_server, serve_pipe, with_pipes},
 };
 use tokio::{
     task::JoinSet,
@@ -143,7 +144,7 @@ impl Cluster {
         let node = Arc::new(builder.spawn().await.unwrap());
         let release = self.releases.lock().unwrap()[&id];
         oracle::note(format_args!("node {id} starts with release {release}"));
-        let server = Server::for_pipes(ServerConfig::default()).unwrap();
+        let server = pipe_server(ServerConfig::default()).unwrap();
         let host = Host { release, is_on_disk: self.is_on_disk, hardware, server, callers: Arc::default() };
         let members = self.nodes().into_iter().map(|id| Member::voter(NodeId(id), id.to_string()));
         let members = Membership::new(members);
@@ -290,11 +291,11 @@ impl Cluster {
             let mut processes = cluster.processes.lock().unwrap();
             let process = processes.get_mut(&node).ok_or(io::ErrorKind::ConnectionRefused)?;
             let (client, pipe) = process.host.hardware.connect();
-            process.connections.spawn(process.host.server.clone().serve_pipe(CLUSTER, pipe));
+            process.connections.spawn(serve_pipe(process.host.server.clone(), CLUSTER, pipe));
             Ok(client)
         };
         let nodes = self.nodes().into_iter().filter(|node| Some(*node) != self.witness);
-        let config = ClientConfig::new(CLUSTER, shard, nodes.map(|node| node.to_string())).with_pipes(open);
+        let config = with_pipes(ClientConfig::new(CLUSTER, shard, nodes.map(|node| node.to_string())), open);
         let handle: Handle<Journal<2>> = client::connect(config).await.unwrap();
         Caller::new(shard, &handle)
     }

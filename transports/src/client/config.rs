@@ -10,7 +10,10 @@ use paxos::{ClusterId, GroupId, sessions::ClientOptions};
 use tokio::io::DuplexStream;
 
 #[cfg(feature = "tls")]
-use crate::tls::{Credentials, TlsError};
+use crate::{
+    socket::keyring::Keyed,
+    tls::{Credentials, TlsError},
+};
 use crate::{socket::keyring::Keyring, tls::MutualTls};
 
 /// Keeps every message well within the 32-bit length of a frame.
@@ -43,6 +46,16 @@ impl fmt::Debug for Pipes {
     }
 }
 
+impl Keyed for ClientConfig {
+    fn with_keyring(self, keyring: Keyring) -> Self {
+        Self { keyring, ..self }
+    }
+
+    fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+}
+
 impl ClientConfig {
     /// A plaintext client of `group`. `seeds` are the `host:port` addresses of one or more nodes; the client
     /// learns the other members from them. Host names are resolved again for every connection.
@@ -71,17 +84,10 @@ impl ClientConfig {
         self.with_keyring(Keyring::of(password))
     }
 
-    /// Like [`with_password`](Self::with_password), while the password changes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_keyring(self, keyring: Keyring) -> Self {
-        Self { keyring, ..self }
-    }
-
-    /// Replaces TCP, for tests in virtual time. `open` passes the other end to [`serve_pipe`](super::Server::serve_pipe).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_pipes(self, open: impl Fn(&str) -> io::Result<DuplexStream> + Send + Sync + 'static) -> Self {
+    pub(crate) fn with_pipes(
+        self,
+        open: impl Fn(&str) -> io::Result<DuplexStream> + Send + Sync + 'static,
+    ) -> Self {
         Self { pipes: Some(Arc::new(Pipes(AssertUnwindSafe(Box::new(open))))), ..self }
     }
 

@@ -71,9 +71,7 @@ impl Client {
         Ok(client)
     }
 
-    /// Like [`connect`](Self::connect), but lets the requests wait for the connection.
-    #[doc(hidden)]
-    pub fn spawn(config: ClientConfig) -> Self {
+    pub(crate) fn spawn(config: ClientConfig) -> Self {
         let options = config.options;
         let leaders = Arc::<LeaderHistory>::default();
         let remote = Remote(routing::spawn(config, leaders.clone()));

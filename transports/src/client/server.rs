@@ -135,17 +135,13 @@ impl Server {
         self.0.config.max_connections - self.0.connection_slots.available_permits()
     }
 
-    /// A server without a port; see [`ClientConfig::with_pipes`](super::ClientConfig::with_pipes).
-    #[doc(hidden)]
-    pub fn for_pipes(mut config: ServerConfig) -> Result<Self, String> {
+    pub(crate) fn for_pipes(mut config: ServerConfig) -> Result<Self, String> {
         // Pipes also stand in for local handles.
         config.max_watch_bytes = config.max_request_bytes;
         Self::new(config, None)
     }
 
-    /// Serves one client until either side closes the pipe.
-    #[doc(hidden)]
-    pub fn serve_pipe(self, cluster: ClusterId, pipe: DuplexStream) -> BoxFuture<'static, ()> {
+    pub(crate) fn serve_pipe(self, cluster: ClusterId, pipe: DuplexStream) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if let Ok(Some(client)) = Accepted::welcome(&self, Box::new(pipe), None, cluster).await {
                 client.run(&Keyring::default()).await;

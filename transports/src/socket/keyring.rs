@@ -73,6 +73,16 @@ impl Default for Keyring {
     }
 }
 
+/// Settings that hold the passwords of a connection.
+pub trait Keyed {
+    /// Like `with_password`, while the password changes.
+    #[must_use]
+    fn with_keyring(self, keyring: Keyring) -> Self;
+
+    /// The passwords that are accepted.
+    fn keyring(&self) -> &Keyring;
+}
+
 impl Keyring {
     /// Keeps the first three distinct keys of `earlier`.
     pub fn new(current: Key, earlier: impl IntoIterator<Item = Key>, holds_open: bool) -> Self {

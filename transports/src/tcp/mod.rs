@@ -34,7 +34,7 @@ mod send_buffer;
 mod shared;
 mod silence;
 mod verification;
-mod warnings;
+pub(crate) mod warnings;
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -56,14 +56,6 @@ pub use self::{
 };
 use crate::client::{Server, ServerConfig};
 pub use crate::socket::Stream;
-#[doc(hidden)]
-pub use {
-    self::warnings::Warnings,
-    crate::socket::{
-        eviction::{Evictable, Ticket},
-        keyring::{Key, Keyring, PeerPassword},
-    },
-};
 
 /// How a [`Tcp`] transport behaves. Start from [`TcpConfig::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]

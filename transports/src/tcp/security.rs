@@ -17,7 +17,10 @@ use tokio::{
 
 use super::{Answer, Introduction, Stream, handshake, warnings::Warnings};
 #[cfg(feature = "tls")]
-use crate::tls::{Credentials, Requirement, TlsError};
+use crate::{
+    socket::keyring::Keyed,
+    tls::{Credentials, Requirement, TlsError},
+};
 use crate::{
     socket::{
         Backoff, connect,
@@ -51,6 +54,16 @@ impl Drop for PlaintextGuard {
     }
 }
 
+impl Keyed for Security {
+    fn with_keyring(self, keyring: Keyring) -> Self {
+        Self { keyring, ..self }
+    }
+
+    fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+}
+
 impl Security {
     /// Mutual TLS. Every node's certificate must be valid for `name`, or, if that is `None`, for the host at
     /// which the node is dialed.
@@ -74,19 +87,6 @@ impl Security {
     #[must_use]
     pub fn with_password(self, password: &str) -> Self {
         self.with_keyring(Keyring::of(password))
-    }
-
-    /// Like [`with_password`](Self::with_password), while the password changes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_keyring(self, keyring: Keyring) -> Self {
-        Self { keyring, ..self }
-    }
-
-    /// The passwords that are accepted.
-    #[doc(hidden)]
-    pub const fn keyring(&self) -> &Keyring {
-        &self.keyring
     }
 
     /// The number of open plaintext connections with other nodes. Once it is 0 on every node, TLS can be

@@ -105,36 +105,6 @@ impl Credentials {
         Ok(true)
     }
 
-    /// Like [`reload`](Self::reload), but returns what could be [adopted](Self::adopt): the new files, then the new
-    /// certificate with the old and the new CAs, then the old certificate with those if the
-    /// certificate has changed. Empty if nothing has changed.
-    #[doc(hidden)]
-    pub fn candidates(&self) -> Result<Vec<Self>, TlsError> {
-        let Some(new) = self.read_changed()? else { return Ok(Vec::new()) };
-        let mut candidates = Vec::new();
-        if let ([old_pair @ .., old_cas], [new_pair @ .., new_cas], Some(_)) =
-            (&self.current().contents[..], &new.contents[..], &self.files.authorities)
-        {
-            let both = if old_cas.ends_with(new_cas) {
-                old_cas.clone()
-            } else {
-                [old_cas, &b"\n"[..], new_cas].concat()
-            };
-            for pair in [Some(new_pair), (old_pair != new_pair).then_some(old_pair)].into_iter().flatten() {
-                let contents = pair.iter().chain([&both]).cloned().collect();
-                candidates.push(self.detached(Loaded::new(&self.files, contents)?));
-            }
-        }
-        candidates.insert(0, self.detached(new));
-        Ok(candidates)
-    }
-
-    #[doc(hidden)]
-    pub fn adopt(&self, candidate: &Self) {
-        let loaded = candidate.current();
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = loaded;
-    }
-
     fn detached(&self, loaded: Loaded) -> Self {
         Self { current: Arc::new(RwLock::new(Arc::new(loaded))), ..self.clone() }
     }
@@ -159,30 +129,6 @@ impl Credentials {
         locked(&self.requirements).extend(requirements);
     }
 
-    /// Makes a reload preserve that clients can connect to `host`. Fails if they cannot do so now.
-    #[doc(hidden)]
-    pub fn require_host(&self, host: &str) -> Result<(), TlsError> {
-        let requirements = [Requirement::Dates, Requirement::ServerAuth, Requirement::Host(host.into())];
-        self.require(requirements.clone());
-        requirements.iter().try_for_each(|it| self.check(&self.current(), it))
-    }
-
-    /// Whether the certificate has this name.
-    #[doc(hidden)]
-    pub fn is_valid_for(&self, name: &str) -> bool {
-        is_valid_for(&self.current().chain, name)
-    }
-
-    /// Fails if the credentials are used between nodes, and one with the same CAs would reject the certificate.
-    #[doc(hidden)]
-    pub fn check_for_nodes(&self) -> Result<(), TlsError> {
-        let requirements = locked(&self.requirements).clone();
-        if !requirements.contains(&Requirement::Trust) {
-            return Ok(());
-        }
-        requirements.range(..=Requirement::Trust).try_for_each(|it| self.check(&self.current(), it))
-    }
-
     fn check(&self, loaded: &Loaded, requirement: &Requirement) -> Result<(), TlsError> {
         let Some((path, key)) = &self.files.certificate else { return Ok(()) };
         requirement.check(Subject {
@@ -201,29 +147,6 @@ impl Credentials {
     /// CAs if its issuer is not among them.
     pub fn authority_expiry(&self) -> Option<SystemTime> {
         first_end(&self.current().authority_periods)
-    }
-
-    /// The validity period of each certificate that counts for [`expiry`](Self::expiry).
-    pub fn validity_periods(&self) -> Vec<Range<SystemTime>> {
-        self.current().periods.clone()
-    }
-
-    /// The validity period of each CA that counts for [`authority_expiry`](Self::authority_expiry).
-    pub fn authority_validity_periods(&self) -> Vec<Range<SystemTime>> {
-        self.current().authority_periods.clone()
-    }
-
-    /// Checks the certificate for defects that make [`connect`](Self::connect) reject a server regardless of
-    /// its host name. A server can still use such a certificate, because some other clients tolerate these
-    /// defects.
-    ///
-    /// # Errors
-    ///
-    /// The certificate is X.509 version 1 or has no `subjectAltName`. The message includes the command that
-    /// reissues it for `host`.
-    pub fn check_for_server(&self, host: &str) -> Result<(), TlsError> {
-        let Some(certificate) = self.current().certificate() else { return Ok(()) };
-        Defect::of_server(&certificate).map_or(Ok(()), |defect| Err(self.explain(defect, &certificate, host)))
     }
 
     /// Fails for a version 1 certificate, which this library rejects from both servers and clients.
@@ -311,6 +234,100 @@ impl Credentials {
             verifier.verify_client_cert(certificate, intermediates, UnixTime::now()),
             Ok(_) | Err(rustls::Error::InvalidCertificate(CertificateError::Revoked))
         )
+    }
+}
+
+/// What `paxos-server` needs to check and to renew its certificates.
+pub trait Renewal: Sized {
+    /// Like [`reload`](Credentials::reload), but returns what could be [adopted](Self::adopt): the new files, then the new
+    /// certificate with the old and the new CAs, then the old certificate with those if the
+    /// certificate has changed. Empty if nothing has changed.
+    fn candidates(&self) -> Result<Vec<Self>, TlsError>;
+
+    /// Puts one of the [`candidates`](Self::candidates) into use.
+    fn adopt(&self, candidate: &Self);
+
+    /// Makes a reload preserve that clients can connect to `host`. Fails if they cannot do so now.
+    fn require_host(&self, host: &str) -> Result<(), TlsError>;
+
+    /// Whether the certificate has this name.
+    fn is_valid_for(&self, name: &str) -> bool;
+
+    /// Fails if the credentials are used between nodes, and one with the same CAs would reject the certificate.
+    fn check_for_nodes(&self) -> Result<(), TlsError>;
+
+    /// The validity period of each certificate that counts for [`expiry`](Credentials::expiry).
+    fn validity_periods(&self) -> Vec<Range<SystemTime>>;
+
+    /// The validity period of each CA that counts for [`authority_expiry`](Credentials::authority_expiry).
+    fn authority_validity_periods(&self) -> Vec<Range<SystemTime>>;
+
+    /// Checks the certificate for defects that make [`connect`](Credentials::connect) reject a server regardless of
+    /// its host name. A server can still use such a certificate, because some other clients tolerate these
+    /// defects.
+    ///
+    /// # Errors
+    ///
+    /// The certificate is X.509 version 1 or has no `subjectAltName`. The message includes the command that
+    /// reissues it for `host`.
+    fn check_for_server(&self, host: &str) -> Result<(), TlsError>;
+}
+
+impl Renewal for Credentials {
+    fn candidates(&self) -> Result<Vec<Self>, TlsError> {
+        let Some(new) = self.read_changed()? else { return Ok(Vec::new()) };
+        let mut candidates = Vec::new();
+        if let ([old_pair @ .., old_cas], [new_pair @ .., new_cas], Some(_)) =
+            (&self.current().contents[..], &new.contents[..], &self.files.authorities)
+        {
+            let both = if old_cas.ends_with(new_cas) {
+                old_cas.clone()
+            } else {
+                [old_cas, &b"\n"[..], new_cas].concat()
+            };
+            for pair in [Some(new_pair), (old_pair != new_pair).then_some(old_pair)].into_iter().flatten() {
+                let contents = pair.iter().chain([&both]).cloned().collect();
+                candidates.push(self.detached(Loaded::new(&self.files, contents)?));
+            }
+        }
+        candidates.insert(0, self.detached(new));
+        Ok(candidates)
+    }
+
+    fn adopt(&self, candidate: &Self) {
+        let loaded = candidate.current();
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = loaded;
+    }
+
+    fn require_host(&self, host: &str) -> Result<(), TlsError> {
+        let requirements = [Requirement::Dates, Requirement::ServerAuth, Requirement::Host(host.into())];
+        self.require(requirements.clone());
+        requirements.iter().try_for_each(|it| self.check(&self.current(), it))
+    }
+
+    fn is_valid_for(&self, name: &str) -> bool {
+        is_valid_for(&self.current().chain, name)
+    }
+
+    fn check_for_nodes(&self) -> Result<(), TlsError> {
+        let requirements = locked(&self.requirements).clone();
+        if !requirements.contains(&Requirement::Trust) {
+            return Ok(());
+        }
+        requirements.range(..=Requirement::Trust).try_for_each(|it| self.check(&self.current(), it))
+    }
+
+    fn validity_periods(&self) -> Vec<Range<SystemTime>> {
+        self.current().periods.clone()
+    }
+
+    fn authority_validity_periods(&self) -> Vec<Range<SystemTime>> {
+        self.current().authority_periods.clone()
+    }
+
+    fn check_for_server(&self, host: &str) -> Result<(), TlsError> {
+        let Some(certificate) = self.current().certificate() else { return Ok(()) };
+        Defect::of_server(&certificate).map_or(Ok(()), |defect| Err(self.explain(defect, &certificate, host)))
     }
 }
 

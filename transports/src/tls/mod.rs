@@ -11,7 +11,7 @@
 
 mod ca_file;
 mod certificate;
-mod credentials;
+pub(crate) mod credentials;
 mod defect;
 mod mutual;
 mod names;

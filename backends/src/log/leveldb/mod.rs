@@ -39,19 +39,16 @@ impl LevelDb {
     /// Claims `directory` for `owner`, creating it if necessary. The files are opened later, by
     /// [`recover`](paxos::Storage::recover).
     pub fn open(directory: impl AsRef<Path>, owner: Owner) -> Result<Self, StorageError> {
-        Self::open_with_fault(directory, owner, u64::MAX)
+        open_leveldb_with_fault(directory, owner, u64::MAX)
     }
+}
 
-    /// For tests: like [`open`](Self::open), but LevelDB's file operation number `call`, counted from 0,
-    /// fails with an I/O error.
-    #[doc(hidden)]
-    pub fn open_with_fault(
-        directory: impl AsRef<Path>,
-        owner: Owner,
-        call: u64,
-    ) -> Result<Self, StorageError> {
-        let directory = directory.as_ref();
-        Store::open(directory, "leveldb", owner, LevelDbEngine::new(directory.join("leveldb"), call))
-            .map(Self)
-    }
+/// Like [`LevelDb::open`], but LevelDB's file operation number `call`, counted from 0, fails with an I/O error.
+pub fn open_leveldb_with_fault(
+    directory: impl AsRef<Path>,
+    owner: Owner,
+    call: u64,
+) -> Result<LevelDb, StorageError> {
+    let directory = directory.as_ref();
+    Store::open(directory, "leveldb", owner, LevelDbEngine::new(directory.join("leveldb"), call)).map(LevelDb)
 }

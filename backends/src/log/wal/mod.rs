@@ -78,36 +78,31 @@ impl Wal {
     /// Claims `directory` for `owner`, creating it if necessary. The files are opened later, by
     /// [`recover`](paxos::Storage::recover).
     pub fn open(directory: impl AsRef<Path>, owner: Owner) -> Result<Self, StorageError> {
-        Self::open_with(directory, owner, WalOptions::default())
+        open_wal(directory, owner, WalOptions::default())
     }
+}
 
-    /// Like [`open`](Self::open), with the given options.
-    pub fn open_with(
-        directory: impl AsRef<Path>,
-        owner: Owner,
-        options: WalOptions,
-    ) -> Result<Self, StorageError> {
-        Self::open_with_fault(directory, owner, options, u64::MAX)
-    }
+/// Like [`Wal::open`], with the given options.
+pub fn open_wal(directory: impl AsRef<Path>, owner: Owner, options: WalOptions) -> Result<Wal, StorageError> {
+    open_wal_with_fault(directory, owner, options, u64::MAX)
+}
 
-    /// For tests: like [`open_with`](Self::open_with), but file operation number `call`, counted from 0, and
-    /// all later ones fail with an I/O error. A failing write writes half of its data.
-    #[doc(hidden)]
-    pub fn open_with_fault(
-        directory: impl AsRef<Path>,
-        owner: Owner,
-        options: WalOptions,
-        call: u64,
-    ) -> Result<Self, StorageError> {
-        const MIN_SEGMENT_BYTES: u64 = 4 * BLOCK_BYTES as u64;
-        if options.segment_bytes < MIN_SEGMENT_BYTES {
-            return Err(StorageError::Misuse(format!(
-                "segments of {} bytes; at least {MIN_SEGMENT_BYTES} are needed",
-                options.segment_bytes
-            )));
-        }
-        let directory = directory.as_ref();
-        let log = Log::new(directory.join("wal"), options.segment_bytes, Disk::failing_at(call));
-        Store::open(directory, "wal", owner, log).map(Self)
+/// Like [`open_wal`], but file operation number `call`, counted from 0, and
+/// all later ones fail with an I/O error. A failing write writes half of its data.
+pub fn open_wal_with_fault(
+    directory: impl AsRef<Path>,
+    owner: Owner,
+    options: WalOptions,
+    call: u64,
+) -> Result<Wal, StorageError> {
+    const MIN_SEGMENT_BYTES: u64 = 4 * BLOCK_BYTES as u64;
+    if options.segment_bytes < MIN_SEGMENT_BYTES {
+        return Err(StorageError::Misuse(format!(
+            "segments of {} bytes; at least {MIN_SEGMENT_BYTES} are needed",
+            options.segment_bytes
+        )));
     }
+    let directory = directory.as_ref();
+    let log = Log::new(directory.join("wal"), options.segment_bytes, Disk::failing_at(call));
+    Store::open(directory, "wal", owner, log).map(Wal)
 }

@@ -24,6 +24,7 @@ use super::{
     disk::Disk,
     frame::{Change, Frame, Frames, Position, frame_bytes, padded},
     log::Log,
+    open_wal, open_wal_with_fault,
 };
 use crate::log::durable::{Changes, Engine, Key, Opening};
 
@@ -76,7 +77,7 @@ impl Fixture {
 
     async fn open_failing(&self, call: u64) -> Result<(Wal, Recovered), StorageError> {
         let options = WalOptions::default().segment_bytes(self.segment_bytes);
-        let mut wal = Wal::open_with_fault(self.directory.path(), OWNER, options, call)?;
+        let mut wal = open_wal_with_fault(self.directory.path(), OWNER, options, call)?;
         let recovered = wal.recover().await?;
         Ok((wal, recovered))
     }
@@ -488,6 +489,6 @@ async fn buffering_of_unsynced_batches_is_bounded() {
 async fn too_small_a_segment_size_is_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let options = WalOptions::default().segment_bytes(8 << 10);
-    let refused = Wal::open_with(directory.path(), OWNER, options).map(drop);
+    let refused = open_wal(directory.path(), OWNER, options).map(drop);
     assert!(matches!(refused, Err(StorageError::Misuse(_))), "{refused:?}");
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use paxos::{Slot, StateMachine};
-use paxos_backends::sql;
+use paxos_backends::{internal::open_replaceable, sql};
 
 use super::sql::{Replica, Shell, TABLE, insert, sqlite};
 use crate::support::block_on;
@@ -71,7 +71,7 @@ fn an_unknown_schema_format_is_damage_and_not_a_later_version() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[47] = 9;
     std::fs::write(&path, bytes).unwrap();
-    let (machine, _) = sql::open_replaceable::<Shell>(&path, sql::Options::default()).unwrap();
+    let (machine, _) = open_replaceable::<Shell>(&path, sql::Options::default()).unwrap();
     assert!(machine.applied() == Slot::ZERO && directory.path().join("db-damaged").exists());
 }
 
@@ -81,7 +81,7 @@ fn a_second_damaged_file_does_not_replace_the_first_while_no_peer_has_repaired_i
     let path = directory.path().join("db");
     for byte in 1..=3 {
         std::fs::write(&path, [byte; 8_192]).unwrap();
-        sql::open_replaceable::<Shell>(&path, sql::Options::default()).unwrap();
+        open_replaceable::<Shell>(&path, sql::Options::default()).unwrap();
     }
     let kept = ["db-damaged.1", "db-damaged.2", "db-damaged"];
     assert_eq!(kept.map(|name| std::fs::read(directory.path().join(name)).unwrap()[0]), [1, 2, 3]);

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, io::Write, time::Duration};
 
-use paxos_server::{Exit, Failure, admin::rescuers, terminal::with_progress};
+use paxos_server::{
+    Exit, Failure,
+    internal::{rescuers, with_progress},
+};
 
 use super::{
     chunks::{begin_part, cannot_write, next_chunk},

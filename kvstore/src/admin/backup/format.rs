@@ -13,7 +13,7 @@ use paxos::{ApplyCommand, plugins::Plugins, sessions::Command};
 use paxos_server::{
     Failure,
     backup::{BackupFormat, Directory, OpenMachine, Summary},
-    terminal::{Table, utc, with_progress},
+    internal::{Table, utc, with_progress},
 };
 use serde_json::json;
 

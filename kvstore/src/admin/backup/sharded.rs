@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
-use paxos_server::{Exit, Failure, admin::PlacementReport, terminal::with_progress};
+use paxos_server::{Exit, Failure, admin::PlacementReport, internal::with_progress};
 use tokio::{
     sync::mpsc,
     task::spawn_blocking,

@@ -7,8 +7,7 @@ use clap::{Args, value_parser};
 use futures_util::future::try_join_all;
 use paxos_server::{
     Exit, Failure,
-    cli::{ClientOptions, OutputFormat},
-    terminal::print_json,
+    internal::{ClientOptions, OutputFormat, print_json},
 };
 
 use super::target::key_name;
@@ -31,7 +30,7 @@ pub(super) struct CacheOptions {
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(0..=8_388_608))]
     value_size: u32,
     /// The TTL of values [default: none]
-    #[arg(long, value_parser = paxos_server::cli::duration)]
+    #[arg(long, value_parser = paxos_server::internal::duration)]
     ttl: Option<Duration>,
     /// The number of lookups that fill the cache before measuring starts
     #[arg(long, default_value_t = 3_000_000)]

@@ -10,8 +10,7 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use paxos_server::{
     Exit, Failure,
-    cli::{ClientOptions, OutputFormat},
-    terminal::{Table, print, print_json},
+    internal::{ClientOptions, OutputFormat, Table, print, print_json},
 };
 
 use super::{

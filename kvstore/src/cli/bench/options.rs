@@ -14,10 +14,10 @@ pub(crate) struct BenchOptions {
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=8_388_608))]
     pub value_size: u32,
     /// How long to measure
-    #[arg(long, value_parser = paxos_server::cli::duration, default_value = "10s")]
+    #[arg(long, value_parser = paxos_server::internal::duration, default_value = "10s")]
     pub duration: Duration,
     /// How long the load runs before measuring starts
-    #[arg(long, value_parser = paxos_server::cli::duration, default_value = "1s")]
+    #[arg(long, value_parser = paxos_server::internal::duration, default_value = "1s")]
     pub warm_up: Duration,
     /// The fraction of commands that are reads, from 0 to 1
     #[arg(long, default_value_t = 0.0, value_parser = fraction)]

@@ -5,7 +5,10 @@ use std::{env, path::PathBuf};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use paxos::plugins::Plugins;
-use paxos_server::{Exit, Failure, cli::ClientOptions, terminal::Signals};
+use paxos_server::{
+    Exit, Failure,
+    internal::{ClientOptions, Signals},
+};
 use tokio::sync::mpsc;
 
 use super::{

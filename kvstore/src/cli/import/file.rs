@@ -97,7 +97,7 @@ fn read_stream(
 ) -> Result<()> {
     let mut head = Vec::new();
     from.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-    paxos_server::terminal::refuse_compressed(&head)
+    paxos_server::internal::refuse_compressed(&head)
         .map_err(|why| anyhow::anyhow!("{why}, and pipe that into 'kvstore import -'"))?;
     let mut from = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(head.clone()).chain(from));
     let is_base = path.is_some_and(|path| has_suffix(path, ".base.rdb") || has_suffix(path, ".base.aof"));

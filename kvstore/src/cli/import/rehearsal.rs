@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kvstore_engine::Replay;
-use paxos_server::cli::ClientOptions;
+use paxos_server::internal::ClientOptions;
 
 use super::{
     info::{Info, Memory},

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::BytesMut;
-use paxos_server::{Failure, cli::ClientOptions};
+use paxos_server::{Failure, internal::ClientOptions};
 
 use super::info::Info;
 use crate::{

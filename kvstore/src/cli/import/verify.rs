@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, mem, time::Duration};
 use anyhow::{Context, Result, anyhow};
 use bytes::BytesMut;
 use kvstore_engine::{DATABASES, Replay};
-use paxos_server::cli::ClientOptions;
+use paxos_server::internal::ClientOptions;
 use tokio::{sync::mpsc, task::spawn_blocking};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

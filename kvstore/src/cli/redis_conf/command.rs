@@ -4,7 +4,7 @@ use std::{fmt::Write as _, io::Write as _, path::Path};
 
 use anyhow::Context as _;
 use clap::Command;
-use paxos_server::{Exit, Failure, terminal::wrap};
+use paxos_server::{Exit, Failure, internal::wrap};
 
 use super::{conversion::Conversion, parse::Source};
 use crate::{

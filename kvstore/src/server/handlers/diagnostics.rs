@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvstore_engine::{CommandError::Syntax, Flags};
-use paxos_server::platform;
+use paxos_server::internal::resident_bytes;
 
 use super::reply::{list, number_field, texts};
 use crate::{
@@ -179,7 +179,7 @@ async fn memory(cx: &mut Context<'_>) -> HandlerResult {
             let keys = tracker.keys();
             let bytes = tracker.used_memory();
             write::map(cx.reply, 5);
-            number_field(cx.reply, "total.allocated", platform::resident_bytes().unwrap_or_default());
+            number_field(cx.reply, "total.allocated", resident_bytes().unwrap_or_default());
             number_field(cx.reply, "clients.normal", env.services.clients.memory() as u64);
             number_field(cx.reply, "keys.count", keys);
             number_field(cx.reply, "keys.bytes-per-key", bytes.checked_div(keys).unwrap_or_default());

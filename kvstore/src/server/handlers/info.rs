@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_engine::Machine;
-use paxos_server::platform;
+use paxos_server::internal::{cpu_seconds, resident_bytes};
 
 use crate::{
     cluster::{Cluster, LOCAL, Replica},
@@ -97,7 +97,7 @@ async fn info(cx: &mut Context<'_>) -> HandlerResult {
             "Replication" => replication(&mut out, env.cluster, session),
             "Sentinel" => sentinel(&mut out, env.cluster, session),
             "CPU" => {
-                let (user, system) = platform::cpu_seconds().unwrap_or_default();
+                let (user, system) = cpu_seconds().unwrap_or_default();
                 out.add("used_cpu_sys", format_args!("{system:.6}"));
                 out.add("used_cpu_user", format_args!("{user:.6}"));
             }
@@ -161,7 +161,7 @@ fn clients(out: &mut Fields, services: &Services, session: &Session) {
 
 fn memory(out: &mut Fields, services: &Services) {
     let used = services.quota.memory.tracker.used_memory();
-    let resident = platform::resident_bytes().unwrap_or_default();
+    let resident = resident_bytes().unwrap_or_default();
     out.add_size("used_memory", used);
     out.add_size("used_memory_rss", resident);
     out.add_size("used_memory_peak", services.stats.observe_memory(used));

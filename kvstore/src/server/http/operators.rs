@@ -14,8 +14,8 @@ use axum::{
 use paxos::{ApplyCommand, Group, GroupId, NodeId, Slot, metrics::Exposition};
 use paxos_server::{
     admin::{LocalNode, Report, View},
-    net::basic_login,
-    node::{PoolEvent, Running},
+    internal::{Page, PoolEvent, basic_login},
+    node::Running,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -121,6 +121,23 @@ impl Running for Operators {
         standard.merge(own).route_layer(middleware::from_fn_with_state(Arc::clone(&self.0), authenticate))
     }
 
+    /// Asks with the request's credentials.
+    async fn report_of(
+        &self,
+        _: &LocalNode,
+        other: NodeId,
+        headers: &HeaderMap,
+        timeout: Duration,
+    ) -> Result<Report, String> {
+        let login = basic_login(headers).map(|(user, password)| Login { user, secret: Secret(password) });
+        let address = self.0.cluster.directory.endpoint(other, login.is_some());
+        let address = address.ok_or("it has not announced a client address")?;
+        fetch_report(&address, login.as_ref(), timeout).await.map_err(|error| error.to_string())
+    }
+}
+
+#[async_trait]
+impl Page for Operators {
     fn on_http(&self, event: PoolEvent) {
         let metrics = &self.0.services.metrics;
         match event {
@@ -134,22 +151,8 @@ impl Running for Operators {
         include_str!("page.js")
     }
 
-    async fn page_data(&self, _: &Report) -> (Value, Value) {
+    async fn data(&self, _: &Report) -> (Value, Value) {
         (json!(Usage::of(&self.0).await), json!(self.0.services.traffic.cluster_history()))
-    }
-
-    /// Asks with the request's credentials.
-    async fn report_of(
-        &self,
-        _: &LocalNode,
-        other: NodeId,
-        headers: &HeaderMap,
-        timeout: Duration,
-    ) -> Result<Report, String> {
-        let login = basic_login(headers).map(|(user, password)| Login { user, secret: Secret(password) });
-        let address = self.0.cluster.directory.endpoint(other, login.is_some());
-        let address = address.ok_or("it has not announced a client address")?;
-        fetch_report(&address, login.as_ref(), timeout).await.map_err(|error| error.to_string())
     }
 }
 

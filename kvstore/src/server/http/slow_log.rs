@@ -20,7 +20,7 @@ use axum::{
 };
 use futures_util::future::join_all;
 use paxos::NodeId;
-use paxos_server::net::basic_login;
+use paxos_server::internal::basic_login;
 use serde::Serialize;
 use serde_json::json;
 

@@ -16,7 +16,10 @@ use paxos::{
     storage::Owner,
 };
 use paxos_backends::{Backend, Memory};
-use paxos_server::{admin::CONNECT_TIMEOUT, net::Listener, platform, platform::Answer};
+use paxos_server::{
+    internal::{Answer, CONNECT_TIMEOUT, Listener},
+    platform,
+};
 use paxos_transports::tcp::{Introduction, Security, TcpConfig};
 use tokio::{task::JoinHandle, time::sleep};
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use kvstore_testkit::{Cluster, HOST, eventually, http, run};
-use paxos_server::terminal::utc;
+use paxos_server::internal::utc;
 use serde_json::{Value, json};
 
 use self::s3::{S3, SECRET, URL};

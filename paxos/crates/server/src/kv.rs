@@ -7,6 +7,7 @@ use paxos::{
     service::{Machine, Replica},
     sessions::Sessions,
 };
+use paxos_backends::internal::Selection;
 pub use paxos_backends::kv::*;
 
 use crate::{

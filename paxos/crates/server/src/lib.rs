@@ -56,8 +56,6 @@
 //! The manual describes the program in `paxos/book/library/server.md`, and its operation in
 //! `paxos/book/operations/`.
 
-// Items with `#[doc(hidden)]` exist for `kvstore`. They promise nothing to other programs.
-//
 // Each module of `paxos-server` imports only those listed before it.
 //
 // | module | job |
@@ -75,6 +73,7 @@
 // | `node` | startup and shutdown, around an `Application`; the witness |
 // | `service` | the application of a typed service |
 // | `server`, `cli` | the builder, and the command line |
+// | `internal` | what only `kvstore` uses |
 
 #![forbid(unsafe_code)]
 
@@ -91,6 +90,8 @@ mod failure;
 mod http;
 mod http_error;
 mod idempotency;
+#[doc(hidden)]
+pub mod internal;
 mod introduction;
 #[cfg(feature = "kv")]
 pub mod kv;
@@ -110,8 +111,7 @@ pub mod sql;
 mod state;
 mod state_file;
 mod tasks;
-#[doc(hidden)]
-pub mod terminal;
+mod terminal;
 #[cfg(feature = "testing")]
 pub mod testing;
 

@@ -16,7 +16,7 @@ use paxos::{
 };
 use paxos_transports::{
     client::{Client, ClientConfig},
-    tcp::Keyring,
+    internal::{Keyed as _, Keyring, spawn_client},
 };
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
@@ -160,7 +160,7 @@ impl Lazy {
     }
 
     fn client(&self) -> &Client {
-        self.client.get_or_init(|| Client::spawn(self.config.clone()))
+        self.client.get_or_init(|| spawn_client(self.config.clone()))
     }
 }
 

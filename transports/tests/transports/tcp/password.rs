@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use paxos_transports::tcp::{Key, Keyring, PeerPassword};
+use paxos_transports::internal::{Key, Keyed as _, Keyring, PeerPassword};
 
 use super::*;
 

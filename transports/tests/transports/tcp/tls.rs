@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use paxos_transports::{
+    internal::Renewal as _,
     tcp::Security,
     tls::{Callers, CredentialFiles, Credentials},
 };

@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use paxos_transports::tls::{Callers, CredentialFiles, Credentials, TlsError};
+use paxos_transports::{
+    internal::Renewal as _,
+    tls::{Callers, CredentialFiles, Credentials, TlsError},
+};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationList, CertificateRevocationListParams,
     CrlDistributionPoint, CrlIssuingDistributionPoint, DnType, DnValue, IsCa, Issuer, KeyIdMethod, KeyPair,

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use paxos::directory::InUse;
-use paxos_backends::verified_redb::VerifiedFile;
+use paxos_backends::internal::VerifiedFile;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,
 };

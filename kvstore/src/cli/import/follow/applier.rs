@@ -3,7 +3,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
-use paxos_server::cli::ClientOptions;
+use paxos_server::internal::ClientOptions;
 use tokio::{sync::mpsc, time::MissedTickBehavior};
 
 use super::{cache::Cache, commands::Commands, decoder::Step, event::Event};

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kvstore_engine::ClusterVersion;
-use paxos_server::{admin::Report, cli::ClientOptions};
+use paxos_server::{admin::Report, internal::ClientOptions};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 use super::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use paxos_server::terminal::Signals;
+use paxos_server::internal::Signals;
 use tokio::{
     signal::unix::SignalKind,
     sync::mpsc,

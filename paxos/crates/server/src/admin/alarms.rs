@@ -18,7 +18,7 @@ pub(super) fn update(node: &NodeContext, local: &Context<'_>, obstacle: Option<S
     alarms.set_for_peers(AlarmKind::DuplicateNode, duplicates(&consensus));
     witnesses::update_alarms(&consensus);
     if let Some(certificates) = &node.certificates {
-        let mut problems = certificates.typed_alarms();
+        let mut problems = certificates.alarms();
         CERTIFICATE_ALARMS.into_iter().for_each(|kind| alarms.set(kind, problems.remove(&kind)));
     }
     let archiver = node.archiver.get();

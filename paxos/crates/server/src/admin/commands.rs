@@ -29,7 +29,7 @@ pub(crate) fn describe_matching(command: &ApplyCommand, part: &str) -> Option<St
 
 fn readable(payload: &[u8]) -> Option<String> {
     #[cfg(feature = "sql")]
-    if let Some(builtin) = paxos_backends::sql::describe_builtin(payload) {
+    if let Some(builtin) = paxos_backends::internal::describe_builtin(payload) {
         return Some(builtin);
     }
     json(payload)

@@ -141,9 +141,8 @@ impl LocalNode {
         }
     }
 
-    /// Keeps the server's own alarms up to date, as a [`Server`](crate::Server) does by itself. Never returns.
-    #[doc(hidden)]
-    pub async fn log_warnings(&self, view: &dyn View) {
+    /// Keeps the server's own alarms up to date. Never returns.
+    pub(crate) async fn log_warnings(&self, view: &dyn View) {
         loop {
             alarms::update(&self.context, &self.request_context(view), self.obstacle(view));
             sleep(ALARM_INTERVAL).await;

@@ -11,8 +11,8 @@ mod context;
 mod diagnosis;
 mod drain;
 mod execution;
-mod failover;
-mod health;
+pub(crate) mod failover;
+pub(crate) mod health;
 mod http;
 mod leadership;
 mod local;
@@ -26,14 +26,12 @@ mod protocol;
 mod remote;
 mod report;
 mod request;
-mod rescuers;
+pub(crate) mod rescuers;
 pub(crate) mod sentences;
 pub(crate) mod skipping;
 mod status;
 pub(crate) mod witnesses;
 
-#[doc(hidden)]
-pub use self::rescuers::rescuers;
 pub use self::{
     context::View,
     local::LocalNode,
@@ -46,11 +44,11 @@ pub use self::{
     report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
     request::{Action, PlacementChange, Request, RequestError},
 };
-pub(crate) use self::{diagnosis::Diagnosis, health::is_majority_lost, http::Http, protocol::from_json};
-#[doc(hidden)]
-pub use self::{
-    failover::{CONNECT_TIMEOUT, Effect, with_failover},
-    health::{Health, Verdict},
+pub(crate) use self::{
+    diagnosis::Diagnosis,
+    health::{Health, Verdict, is_majority_lost},
+    http::Http,
+    protocol::from_json,
 };
 pub use crate::{
     backup::file::BackupHeader,

@@ -6,7 +6,7 @@ use axum::{body::Body, http::Method};
 use paxos::{ClusterId, GroupId, NodeId, service::Handle, typed::Service};
 use paxos_transports::{
     client,
-    tcp::{Key, Keyring},
+    internal::{Key, Keyring},
 };
 
 use super::{

@@ -99,7 +99,7 @@ pub struct Summary {
 }
 
 /// The caveat of a backup that has the state of `group` before a poison command.
-pub fn poison_caveat(group: GroupId, poison: &Poison) -> String {
+pub(crate) fn poison_caveat(group: GroupId, poison: &Poison) -> String {
     format!(
         "group {group}: this is the state before the poison command in slot {}; if another node has got past that, \
          its later writes are missing",

@@ -5,16 +5,17 @@
 
 pub(crate) mod file;
 mod format;
-mod rescue;
+pub(crate) mod rescue;
 mod salvage;
 pub(crate) mod stream;
 
-pub(crate) use self::format::NoBackups;
-pub(crate) use self::salvage::with_replaced_states;
-#[doc(hidden)]
-pub use self::{format::poison_caveat, rescue::rescue_caveat};
 pub use self::{
     format::{BackupFormat, OpenMachine, Summary},
     salvage::{Directory, DirectoryError, Salvage, Salvaged},
+};
+pub(crate) use self::{
+    format::{NoBackups, poison_caveat},
+    rescue::rescue_caveat,
+    salvage::with_replaced_states,
 };
 pub use crate::restore::{Archive, Source};

@@ -35,14 +35,12 @@ pub trait CommandLine: Sized {
     /// Changes each flag of each subcommand. `--endpoints` needs a default and a help text.
     fn adjust(&self, flag: Arg) -> Arg;
 
-    /// A better error for a configuration file that is not TOML.
-    #[doc(hidden)]
+    /// A better error for a configuration file that is not TOML, such as one of the program that this one replaces.
     fn recognize(&self, _file: &Path, _contents: &[u8]) -> Option<String> {
         None
     }
 
     /// Why the variable `PROGRAM_DEFAULT_<NAME>` must be ignored, given the other settings.
-    #[doc(hidden)]
     fn veto_default(&self, _name: &str, _settings: &Settings) -> Option<&'static str> {
         None
     }

@@ -22,9 +22,9 @@ mod help;
 mod leader;
 mod main;
 mod member;
-mod node_options;
-mod options;
-mod parsing;
+pub(crate) mod node_options;
+pub(crate) mod options;
+pub(crate) mod parsing;
 mod placement;
 mod restart;
 mod serve;
@@ -42,11 +42,3 @@ pub use self::{
     main::{command, main},
     settings::Settings,
 };
-#[doc(hidden)]
-pub use self::{
-    node_options::listener,
-    options::{ClientOptions, OutputFormat},
-    parsing::show_only,
-};
-#[doc(hidden)]
-pub use crate::duration::duration;

@@ -7,7 +7,7 @@
 use std::{io, path::Path};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use paxos_transports::tcp::{Key, Keyring};
+use paxos_transports::internal::{Key, Keyring};
 
 use crate::{
     config::Config,

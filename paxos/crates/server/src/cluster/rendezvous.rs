@@ -12,7 +12,10 @@ use paxos::{
     transport::{Deliver, Inbox, InboxClosed, Incoming, Peer},
     wire::Outgoing,
 };
-use paxos_transports::{TcpConfig, tcp::PeerPassword};
+use paxos_transports::{
+    TcpConfig,
+    internal::{Keyed as _, PeerPassword},
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use paxos::ClusterId;
+use paxos_transports::internal::Keyed as _;
 
 use super::keys;
 use crate::{

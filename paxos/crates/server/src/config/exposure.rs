@@ -11,8 +11,9 @@ use crate::{
 };
 
 /// The ports on which an application serves clients, and how it authenticates them.
+///
+/// [`Application::exposure`](crate::node::Application::exposure) starts from the default, which has no ports.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 #[non_exhaustive]
 pub struct Exposure {
     /// Whether the application's logins need a password.
@@ -31,10 +32,12 @@ pub struct Exposure {
 }
 
 impl Exposure {
+    /// Names the plaintext listener that `flag` configures, unless it is `None`.
     pub fn add(&mut self, flag: &'static str, listener: Option<&String>) {
         self.listeners.extend(listener.map(|address| (flag, address.clone())));
     }
 
+    /// Names a TLS listener. A renewed certificate must stay valid for its host, or for that of `advertised`.
     pub fn add_tls(&mut self, flag: &'static str, listener: Option<&String>, advertised: Option<&String>) {
         self.add(flag, listener);
         self.secured.extend(listener.map(|address| advertised.unwrap_or(address).clone()));

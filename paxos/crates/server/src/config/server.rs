@@ -51,8 +51,7 @@ pub struct Config {
     /// Admits nodes and remote handles that do not prove the `password`, as those of release 0.2.6 cannot.
     pub allow_unauthenticated_peers: bool,
     /// Keeps admitting them if the data directory is of that release, although all members have been upgraded.
-    #[doc(hidden)]
-    pub holds_rollback: bool,
+    pub(crate) holds_rollback: bool,
     /// This node's certificate, and the CAs to trust.
     pub certificates: Option<Certificates>,
     /// TLS between nodes. By default it is required if there are `certificates`.
@@ -60,8 +59,7 @@ pub struct Config {
     /// A name that only the certificates of nodes are valid for. The default is `PROGRAM-node`.
     pub tls_peer_name: Option<String>,
     /// Replaces the operating system, in a simulation. Handles in other processes then cannot connect.
-    #[doc(hidden)]
-    pub platform: Option<Arc<dyn Platform>>,
+    pub(crate) platform: Option<Arc<dyn Platform>>,
     /// `demo` passes the same flags to all nodes, so each adds this to the ports of the service's own listeners.
     pub(crate) port_offset: u16,
 }

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, io, pin::pin, sync::Arc, time::Duration};
 
-use paxos_transports::tcp::Evictable;
+use paxos_transports::internal::Evictable;
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
 use super::{
@@ -122,7 +122,10 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::{net::Listeners, platform::Startup};
+    use crate::{
+        net::{Listeners, socket::listener_set},
+        platform::Startup,
+    };
 
     async fn send(address: SocketAddr, text: &str) -> TcpStream {
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -151,7 +154,7 @@ mod tests {
         let limits = Limits { connections: 4, ..Limits::OPERATORS };
         tokio::spawn(serve(
             site,
-            ListenerSet::of(Listeners::from(listener)),
+            listener_set(Listeners::from(listener)),
             limits,
             std::future::pending::<()>(),
         ));
@@ -179,7 +182,7 @@ mod tests {
         let (events, seen) = std::sync::mpsc::channel();
         site.attach(Router::new().route("/endless", get(endless)), move |event| _ = events.send(event));
         let limits = Limits { connections: 2, ..Limits::OPERATORS };
-        let listeners = ListenerSet::of(Listeners::from(listener));
+        let listeners = listener_set(Listeners::from(listener));
         tokio::spawn(serve(site, listeners, limits, std::future::pending::<()>()));
 
         let mut streams = Vec::new();

@@ -10,7 +10,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use paxos_transports::tcp::Ticket;
+use paxos_transports::internal::Ticket;
 use tokio::time::timeout;
 
 use super::{

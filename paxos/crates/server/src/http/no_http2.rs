@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use paxos_transports::tcp::Warnings;
+use paxos_transports::internal::Warnings;
 
 use super::{preface::Peeked, session::Session};
 

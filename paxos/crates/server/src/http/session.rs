@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use paxos_transports::tcp::Ticket;
+use paxos_transports::internal::Ticket;
 use tokio::sync::oneshot;
 
 use super::site::Site;

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Limits, Site, serve};
 use crate::{
-    net::{ListenerSet, Listeners},
+    net::{Listeners, socket::listener_set},
     platform::Startup,
 };
 
@@ -46,7 +46,7 @@ impl Port {
         let site = Site::starting(Startup::default());
         let stop = CancellationToken::new();
         let limits = Limits { connections: 3, drain: Duration::from_hours(1), allows_http2: true };
-        let listeners = ListenerSet::of(Listeners::from(listener));
+        let listeners = listener_set(Listeners::from(listener));
         let served = tokio::spawn(serve(site.clone(), listeners, limits, stop.clone().cancelled_owned()));
         Self { address, site, stop, served }
     }

@@ -48,7 +48,7 @@ pub fn advertised(configured: Option<&String>, bound: SocketAddr, peer: &str) ->
 }
 
 /// Like [`advertised`], for a listener without a name. A wildcard is replaced by the host of the peer address.
-pub fn reachable(bound: SocketAddr, peer: &str) -> String {
+fn reachable(bound: SocketAddr, peer: &str) -> String {
     if !bound.ip().is_unspecified() {
         return bound.to_string();
     }

@@ -12,6 +12,7 @@ use std::{
 use paxos::alarm::AlarmKind;
 use paxos_transports::{
     client::{ClientConfig, ServerConfig},
+    internal::Renewal as _,
     tcp::{Security, Stream},
     tls::{Callers, CredentialFiles, Credentials},
 };
@@ -82,20 +83,21 @@ impl Certificates {
     }
 
     /// Whether there is a certificate to present.
-    #[doc(hidden)]
     pub fn can_serve(&self) -> bool {
         self.0.can_accept(Callers::All)
     }
 
     /// Whether there are also CAs with which to verify clients.
-    #[doc(hidden)]
     pub fn can_verify_clients(&self) -> bool {
         self.0.can_accept(Callers::Certified)
     }
 
     /// Mutual TLS between nodes, whose certificates must be valid for `name`.
-    #[doc(hidden)]
-    pub fn security(&self, name: Option<String>, is_required: bool) -> Result<Security, CertificateError> {
+    pub(crate) fn security(
+        &self,
+        name: Option<String>,
+        is_required: bool,
+    ) -> Result<Security, CertificateError> {
         Security::tls(self.0.clone(), name, is_required)
     }
 
@@ -135,8 +137,7 @@ impl Certificates {
     }
 
     /// Fails if clients that verify host names would reject the certificate, whatever the name.
-    #[doc(hidden)]
-    pub fn check_for_server(&self, host: &str) -> Result<(), CertificateError> {
+    pub(crate) fn check_for_server(&self, host: &str) -> Result<(), CertificateError> {
         self.0.check_for_server(host)
     }
 }

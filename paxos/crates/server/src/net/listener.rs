@@ -3,7 +3,7 @@
 use std::{future::pending, io, net::SocketAddr, os::fd::AsRawFd as _, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use paxos_transports::tcp::{Stream, Warnings};
+use paxos_transports::{internal::Warnings, tcp::Stream};
 use rustix::net::sockopt;
 use tokio::{
     net::{TcpListener, TcpStream},

@@ -1,27 +1,24 @@
 //! Listeners, certificates and passwords, for a program that speaks its own protocol.
 
-mod address;
+pub(crate) mod address;
 #[cfg_attr(not(feature = "tls"), path = "no_certificates.rs")]
 mod certificates;
-mod listener;
-mod login;
-mod secret;
-mod socket;
-mod tls;
+pub(crate) mod listener;
+pub(crate) mod login;
+pub(crate) mod secret;
+pub(crate) mod socket;
+pub(crate) mod tls;
 
-#[doc(hidden)]
-pub use self::{
+pub(crate) use self::{
     address::{
-        advertised, check_advertised, check_listener, host, is_address, is_loopback, is_wildcard, reachable,
+        advertised, check_advertised, check_listener, has_name, host, is_address, is_loopback, is_url,
+        is_wildcard,
     },
-    listener::{Incoming, Listeners},
+    listener::Listeners,
     login::basic_login,
     secret::decode_text,
     socket::Listener,
-};
-pub(crate) use self::{
-    address::{has_name, is_url},
-    tls::{CERTIFICATE_ALARMS, CERTIFICATE_METRICS, FailedProbe},
+    tls::{CERTIFICATE_ALARMS, CERTIFICATE_METRICS, FailedProbe, expose_certificates},
 };
 pub use self::{
     certificates::{CertificateError, Certificates},

@@ -74,20 +74,17 @@ impl Certificates {
     }
 
     /// Whether there is a certificate to present.
-    #[doc(hidden)]
     pub fn can_serve(&self) -> bool {
         match self.0 {}
     }
 
     /// Whether there are also CAs with which to verify clients.
-    #[doc(hidden)]
     pub fn can_verify_clients(&self) -> bool {
         match self.0 {}
     }
 
     /// Mutual TLS between nodes, whose certificates must be valid for `name`.
-    #[doc(hidden)]
-    pub fn security(&self, _: Option<String>, _: bool) -> Result<Security, CertificateError> {
+    pub(crate) fn security(&self, _: Option<String>, _: bool) -> Result<Security, CertificateError> {
         match self.0 {}
     }
 
@@ -116,8 +113,7 @@ impl Certificates {
     }
 
     /// Fails if clients that verify host names would reject the certificate.
-    #[doc(hidden)]
-    pub fn check_for_server(&self, _: &str) -> Result<(), CertificateError> {
+    pub(crate) fn check_for_server(&self, _: &str) -> Result<(), CertificateError> {
         match self.0 {}
     }
 

@@ -104,13 +104,12 @@ pub trait Listener: Debug + Send + Sync {
 #[derive(Debug, Default)]
 pub struct ListenerSet(Vec<Box<dyn Listener>>);
 
-impl ListenerSet {
-    /// A set with one listener.
-    #[doc(hidden)]
-    pub fn of(listener: impl Listener + 'static) -> Self {
-        Self(vec![Box::new(listener)])
-    }
+/// A set with one listener.
+pub fn listener_set(listener: impl Listener + 'static) -> ListenerSet {
+    ListenerSet(vec![Box::new(listener)])
+}
 
+impl ListenerSet {
     pub(crate) fn push(&mut self, listener: Box<dyn Listener>) {
         self.0.push(listener);
     }

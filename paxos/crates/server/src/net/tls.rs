@@ -52,7 +52,7 @@ pub enum PeerTls {
     Require,
 }
 
-/// The names for [`Certificates::expose`], unless the program has its own.
+/// The names for [`expose_certificates`], unless the program has its own.
 pub(crate) const CERTIFICATE_METRICS: [&str; 3] = [
     "paxos_server_tls_certificate_expiry_seconds",
     "paxos_server_tls_ca_expiry_seconds",
@@ -144,12 +144,7 @@ impl Certificates {
     }
 
     /// Problems that need an operator's attention.
-    #[doc(hidden)]
-    pub fn alarms(&self) -> Vec<String> {
-        self.typed_alarms().into_values().collect()
-    }
-
-    pub(crate) fn typed_alarms(&self) -> BTreeMap<AlarmKind, String> {
+    pub(crate) fn alarms(&self) -> BTreeMap<AlarmKind, String> {
         let now = SystemTime::now();
         let own = expiry_alarm(now, &self.validity_periods(), MIN_VALIDITY).map(|when| {
             (AlarmKind::CertificateExpires, format!("the TLS certificate chain in --tls-cert {when}"))
@@ -159,33 +154,32 @@ impl Certificates {
         self.lock_problems().clone().into_iter().chain(own).chain(authority).collect()
     }
 
-    /// Appends three gauges with these names: when the certificate expires, when the CA does, and whether a
-    /// certificate is refused.
-    #[doc(hidden)]
-    pub fn expose(
-        certificates: Option<&Self>,
-        to: &mut Exposition,
-        [own_expiry, ca_expiry, refused]: [&'static str; 3],
-    ) {
-        let mut metric = |name, help, value: Option<u64>| {
-            to.family(name, Kind::Gauge, help);
-            value.into_iter().for_each(|value| to.value(&[], value));
-        };
-        let seconds = |expiry: fn(&Certificates) -> Option<SystemTime>| {
-            Some(expiry(certificates?)?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
-        };
-        let help = "Expiry time of the TLS certificate, in seconds since the Unix epoch";
-        metric(own_expiry, help, seconds(Certificates::expiry));
-        let help = "Expiry time of the CA certificate, in seconds since the Unix epoch";
-        metric(ca_expiry, help, seconds(Certificates::authority_expiry));
-        let has_failed = certificates.is_some_and(|it| !it.lock_problems().is_empty());
-        let help = "1 while a changed TLS certificate cannot be used, or the one in use fails between nodes";
-        metric(refused, help, Some(has_failed.into()));
-    }
-
     fn lock_problems(&self) -> MutexGuard<'_, BTreeMap<AlarmKind, String>> {
         self.problems().lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Appends three gauges with these names: when the certificate expires, when the CA does, and whether a
+/// certificate is refused.
+pub fn expose_certificates(
+    certificates: Option<&Certificates>,
+    to: &mut Exposition,
+    [own_expiry, ca_expiry, refused]: [&'static str; 3],
+) {
+    let mut metric = |name, help, value: Option<u64>| {
+        to.family(name, Kind::Gauge, help);
+        value.into_iter().for_each(|value| to.value(&[], value));
+    };
+    let seconds = |expiry: fn(&Certificates) -> Option<SystemTime>| {
+        Some(expiry(certificates?)?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
+    };
+    let help = "Expiry time of the TLS certificate, in seconds since the Unix epoch";
+    metric(own_expiry, help, seconds(Certificates::expiry));
+    let help = "Expiry time of the CA certificate, in seconds since the Unix epoch";
+    metric(ca_expiry, help, seconds(Certificates::authority_expiry));
+    let has_failed = certificates.is_some_and(|it| !it.lock_problems().is_empty());
+    let help = "1 while a changed TLS certificate cannot be used, or the one in use fails between nodes";
+    metric(refused, help, Some(has_failed.into()));
 }
 
 /// Says when the first of those certificates expires that should have been renewed by `now`.

@@ -50,7 +50,6 @@ pub trait Application: Send + 'static {
     }
 
     /// The ports that [`listen`](Self::listen) will bind, for the checks of the settings and the renewal of certificates.
-    #[doc(hidden)]
     fn exposure(&self) -> Exposure {
         Exposure::default()
     }

@@ -3,6 +3,7 @@
 use axum::Router;
 use futures_util::future::BoxFuture;
 use paxos::{Group, metrics::Exposition};
+use paxos_transports::internal::Keyed as _;
 
 use super::{
     application::Application,

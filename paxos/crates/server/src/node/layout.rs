@@ -28,8 +28,7 @@ pub struct Layout {
     /// Whether the peer port accepts handles in other processes; see [`Starting::offer`](super::Starting::offer).
     pub accepts_handles: bool,
     /// Whether certificates turn on TLS between nodes only in a new data directory, and in one that has used it.
-    #[doc(hidden)]
-    pub records_peer_tls: bool,
+    pub(crate) records_peer_tls: bool,
     pub(crate) kind: Kind,
 }
 

@@ -171,13 +171,14 @@ impl Node<()> {
 
         let start =
             Start { config, layout: &layout, startup: &ports.startup, http: operators.addresses, listeners };
-        let Started { running, consensus, local, launch, protocol, http, url, claim } =
+        let Started { running, page, consensus, local, launch, protocol, http, url, claim } =
             Box::pin(start.run(setup, application)).await?;
         let manifest = launch.manifest.clone();
         let setup = launch.setup.clone();
         let instance = Arc::new(Instance {
             local: local.0.clone(),
             running,
+            page,
             password: config.password.clone().filter(|_| !checks_logins),
             monitor_password: config.monitor_password.clone(),
             allow_unauthenticated_access: config.allow_unauthenticated_access,

@@ -38,6 +38,7 @@ mod joining;
 mod layout;
 mod lifecycle;
 mod monitor;
+pub(crate) mod page;
 mod peer_password;
 mod peer_tls;
 mod ports;
@@ -68,7 +69,4 @@ pub(crate) use self::{
     routes::administration,
     witness::Witness,
 };
-#[doc(hidden)]
 pub use crate::config::Exposure;
-#[doc(hidden)]
-pub use crate::http::{MAX_CONNECTIONS as MAX_HTTP_CONNECTIONS, PoolEvent};

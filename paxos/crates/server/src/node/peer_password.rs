@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use paxos::{NodeId, alarm::AlarmKind};
-use paxos_transports::tcp::{Key, Keyring, PeerPassword};
+use paxos_transports::internal::{Key, Keyed as _, Keyring, PeerPassword};
 use tokio::time::sleep;
 
 use crate::{

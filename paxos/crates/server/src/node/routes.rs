@@ -17,7 +17,7 @@ use paxos::{
 };
 use serde_json::{Value, json};
 
-use super::{commit_indexes, running::Running};
+use super::{commit_indexes, page::Page, running::Running};
 use crate::{
     admin::{self, Http, LocalNode, Report},
     draining::Draining,
@@ -32,6 +32,7 @@ use crate::{
 pub(super) struct Instance {
     pub(super) local: LocalNode,
     pub(super) running: Arc<dyn Running>,
+    pub(super) page: Arc<dyn Page>,
     pub(super) password: Option<Secret>,
     pub(super) monitor_password: Option<Secret>,
     pub(super) allow_unauthenticated_access: bool,
@@ -128,8 +129,8 @@ fn expose_placement(local: &LocalNode, to: &mut Exposition) {
 }
 
 pub(super) fn attach(site: &Site, node: &Arc<Instance>) {
-    let running = Arc::clone(&node.running);
-    site.attach(all(node), move |event| running.on_http(event));
+    let page = Arc::clone(&node.page);
+    site.attach(all(node), move |event| page.on_http(event));
 }
 
 pub(super) fn all(node: &Arc<Instance>) -> Router {
@@ -138,7 +139,7 @@ pub(super) fn all(node: &Arc<Instance>) -> Router {
             .route("/", get("This node is a witness. Open the page of a node with data, or see /status.\n"))
     } else {
         Router::new()
-            .route("/", get(http::page(node.local.context.program, node.running.script())))
+            .route("/", get(http::page(node.local.context.program, node.page.script())))
             .route("/cluster", get(overview))
     };
     let mut private = pages.route("/status", get(status)).merge(metrics()).with_state(Arc::clone(node));
@@ -242,7 +243,7 @@ async fn chosen(State(node): Node) -> Response {
 async fn overview(State(node): Node, headers: HeaderMap) -> Json<Value> {
     let Instance { local, running, .. } = &*node;
     let own = node.full_status().await;
-    let (usage, history) = running.page_data(&own).await;
+    let (usage, history) = node.page.data(&own).await;
     let fetch = |other, timeout| running.report_of(local, other, &headers, timeout);
     let placement = json!(own.placement);
     let mut overview = http::overview(local.context.program, own, fetch).await;

@@ -5,13 +5,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use axum::{Router, http::HeaderMap};
 use paxos::{GroupId, NodeId, Slot, metrics::Exposition};
-use serde_json::{Value, json};
 
 use super::commit_indexes;
 use crate::{
     admin::{LocalNode, Report, View},
     failure::Result,
-    http::PoolEvent,
     state::NodeState,
 };
 
@@ -68,23 +66,6 @@ pub trait Running: View + 'static {
     /// [`password`](crate::Config::password) protects the result.
     fn routes(self: Arc<Self>, standard: Router) -> Router {
         standard
-    }
-
-    /// Observes the connections of that port.
-    #[doc(hidden)]
-    fn on_http(&self, _event: PoolEvent) {}
-
-    /// JavaScript for the web page. It defines `usageCards(usage, placement)` and `charts(history, reports)`.
-    #[doc(hidden)]
-    fn script(&self) -> &'static str {
-        include_str!("../http/page.js")
-    }
-
-    /// The `usage` and the `history` for that script, given this node's report.
-    #[doc(hidden)]
-    async fn page_data(&self, own: &Report) -> (Value, Value) {
-        let applied: u64 = own.groups.iter().map(|group| group.applied).sum();
-        (json!({"version": own.level, "applied": applied}), Value::Null)
     }
 
     /// The report of another node for the web page, whose request has these `headers`. The default asks over HTTP.

@@ -1,6 +1,11 @@
 //! What an application receives while its node starts.
 
-use std::{fmt, net::SocketAddr, path::Path, sync::Arc};
+use std::{
+    fmt,
+    net::SocketAddr,
+    path::Path,
+    sync::{Arc, OnceLock},
+};
 
 use paxos::{
     Member, Node, NodeId, SnapshotStore,
@@ -9,12 +14,12 @@ use paxos::{
     storage::Owner,
     typed::Service,
 };
-use paxos_transports::{
-    client,
-    tcp::{Keyring, Security},
-};
+use paxos_transports::{client, internal::Keyring, tcp::Security};
 
-use super::sharding::{self, ShardHost};
+use super::{
+    page::Page,
+    sharding::{self, ShardHost},
+};
 use crate::{
     admin::LocalNode,
     cluster::Setup,
@@ -113,13 +118,13 @@ pub struct Starting {
     /// The password and the TLS settings of the peer port.
     pub security: Security,
     /// The passwords that the peer port accepts. `None` with a transport plug-in.
-    #[doc(hidden)]
-    pub keyring: Option<Keyring>,
+    pub(crate) keyring: Option<Keyring>,
     /// Serves handles in other processes. Use it for shards and untyped machines, and otherwise [`offer`](Self::offer).
     ///
     /// It needs [`Layout::accepts_handles`](super::Layout::accepts_handles), the built-in transport, and
     /// `--tls-peer-name` if the peers require TLS.
     pub clients: Option<client::Server>,
+    pub(crate) page: OnceLock<Arc<dyn Page>>,
     pub(crate) config: Config,
     pub(crate) setup: Setup,
     pub(crate) manifest: Manifest,

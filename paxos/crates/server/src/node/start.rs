@@ -1,11 +1,16 @@
 //! The slow part of a node's start: it finds its cluster, opens its data directory and starts its groups.
 
-use std::{fs, net::SocketAddr, sync::Arc};
+use std::{
+    fs,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+};
 
 use paxos::{ApplyCommand, ClusterId, Transport};
 use paxos_transports::{
     Tcp,
     client::{self, ServerConfig},
+    internal::Keyed as _,
 };
 
 use super::{
@@ -13,6 +18,7 @@ use super::{
     consensus::{self, Stores},
     directory::{Claim, inspect, log_path},
     layout::{Kind, Layout},
+    page::{Page, StandardPage},
     peer_password, peer_tls,
     ports::Bound,
     running::Running,
@@ -50,6 +56,7 @@ pub(super) struct Start<'a> {
 
 pub(super) struct Started {
     pub(super) running: Arc<dyn Running>,
+    pub(super) page: Arc<dyn Page>,
     pub(super) consensus: Arc<paxos::Node>,
     pub(super) local: Registration,
     pub(super) launch: Launch,
@@ -122,7 +129,8 @@ impl Start<'_> {
         launch.finish_loading()?;
         local.0.context.state.advance(Event::Restored(launch.manifest.restore_phase()));
         self.add_archiver(&launch, &consensus, &local.0)?;
-        Ok(Started { running, consensus, local, launch, protocol, http, url, claim })
+        let page = starting.page.into_inner().unwrap_or_else(|| Arc::new(StandardPage));
+        Ok(Started { running, page, consensus, local, launch, protocol, http, url, claim })
     }
 
     /// Checks the address that is about to be bound. An interrupted rebuild takes it from a manifest that the check of the
@@ -281,6 +289,7 @@ impl Start<'_> {
             config: self.config.clone(),
             setup: setup.clone(),
             manifest: manifest.clone(),
+            page: OnceLock::new(),
             clients,
         }
     }

@@ -20,7 +20,7 @@ use crate::{
     backup::BackupFormat,
     error::StartError,
     failure::Result,
-    net::{CERTIFICATE_METRICS, Certificates},
+    net::{CERTIFICATE_METRICS, expose_certificates},
     tasks::Tasks,
 };
 
@@ -163,6 +163,6 @@ impl Running for Voting {
     async fn metrics(&self, to: &mut Exposition) {
         to.family("paxos_server_disk_free_bytes", Kind::Gauge, "Free space on the data directory's disk");
         to.value(&[], self.disk().0);
-        Certificates::expose(self.local.context.certificates.as_ref(), to, CERTIFICATE_METRICS);
+        expose_certificates(self.local.context.certificates.as_ref(), to, CERTIFICATE_METRICS);
     }
 }

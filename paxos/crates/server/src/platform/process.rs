@@ -27,7 +27,7 @@ pub fn resident_bytes() -> Option<u64> {
 }
 
 /// Appends Prometheus' standard metrics of this process, as a node's `/metrics` does.
-pub fn expose_process(to: &mut Exposition) {
+pub(crate) fn expose_process(to: &mut Exposition) {
     if let Some((open, limit)) = open_files() {
         to.family("process_open_fds", Kind::Gauge, "Open file descriptors");
         to.value(&[], open);

@@ -6,6 +6,7 @@ use anyhow::ensure;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use paxos::service::Origin;
+use paxos_transports::internal::Keyed as _;
 
 use super::{
     backups::Backups,

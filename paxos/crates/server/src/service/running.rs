@@ -31,7 +31,7 @@ use crate::{
     backup::{file::BackupHeader, poison_caveat, rescue_caveat, stream},
     failure::Result,
     http_error::HttpError,
-    net::{CERTIFICATE_METRICS, Certificates},
+    net::{CERTIFICATE_METRICS, expose_certificates},
     node::{Running, Starting, administration},
     state::{NodeState, Stage},
 };
@@ -181,7 +181,7 @@ impl Running for RunningService {
             to.family(name, Kind::Gauge, help);
             to.value(&[], value);
         }
-        Certificates::expose(self.local.context.certificates.as_ref(), to, CERTIFICATE_METRICS);
+        expose_certificates(self.local.context.certificates.as_ref(), to, CERTIFICATE_METRICS);
     }
 
     fn routes(self: Arc<Self>, standard: Router) -> Router {

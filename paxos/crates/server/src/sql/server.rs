@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use paxos_backends::sql::{self, Options, SqlMachine, SqlService};
+use paxos_backends::{
+    internal::open_replaceable,
+    sql::{self, Options, SqlMachine, SqlService},
+};
 
 use super::{
     commands,
@@ -30,7 +33,7 @@ impl<S: SqlService> Server<SqlReplica<S>> {
             Arc::new(move |data| {
                 OpenedDatabase::open(data, |path| {
                     if data.has_peers {
-                        sql::open_replaceable(path, for_open.clone())
+                        open_replaceable(path, for_open.clone())
                     } else {
                         sql::open(path, for_open.clone())
                     }

@@ -7,7 +7,10 @@ use std::{
 };
 
 use paxos::{ClusterId, service::Replica, typed::Service};
-use paxos_transports::client::{ClientConfig, Server, ServerConfig};
+use paxos_transports::{
+    client::{ClientConfig, Server, ServerConfig},
+    internal::{pipe_server, serve_pipe, with_pipes},
+};
 use tokio::{io::duplex, task::JoinSet};
 
 use crate::shards::GROUP;
@@ -33,7 +36,7 @@ impl Ports {
         config.max_connections = 1 << 20;
         config.max_request_bytes = 1 << 30;
         config.max_response_bytes = 1 << 30;
-        let server = Server::for_pipes(config).expect("these are the highest limits");
+        let server = pipe_server(config).expect("these are the highest limits");
         server.serve_replica(replica);
         self.all().insert(address.into(), (server, JoinSet::new()));
     }
@@ -44,12 +47,12 @@ impl Ports {
 
     pub(super) fn client(&self, seeds: [&str; 3]) -> ClientConfig {
         let ports = self.clone();
-        ClientConfig::new(CLUSTER, GROUP, seeds).with_pipes(move |address| {
+        with_pipes(ClientConfig::new(CLUSTER, GROUP, seeds), move |address| {
             let mut ports = ports.all();
             let (server, connections) = ports.get_mut(address).ok_or(io::ErrorKind::ConnectionRefused)?;
             let (client, node) = duplex(PIPE_BYTES);
             while connections.try_join_next().is_some() {}
-            connections.spawn(server.clone().serve_pipe(CLUSTER, node));
+            connections.spawn(serve_pipe(server.clone(), CLUSTER, node));
             Ok(client)
         })
     }

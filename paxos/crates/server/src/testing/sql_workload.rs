@@ -10,7 +10,10 @@ use paxos::{
         sim::{PayloadKind, Random, Workload},
     },
 };
-use paxos_backends::sql::{self, SqlMachine, SqlService};
+use paxos_backends::{
+    internal::migration_commands,
+    sql::{self, SqlMachine, SqlService},
+};
 
 use super::workload::{DiskWorkload, EPOCH_MS};
 
@@ -45,7 +48,7 @@ impl<S: SqlService> Workload for SqlWorkload<S> {
     }
 
     fn setup(&self) -> Vec<Bytes> {
-        [self.0.setup(), sql::migration_commands::<S>(EPOCH_MS)].concat()
+        [self.0.setup(), migration_commands::<S>(EPOCH_MS)].concat()
     }
 
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
