@@ -68,17 +68,9 @@ pub struct Header {
     /// Warnings about writes that may be missing or unacknowledged. Empty for a backup of a running cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
-}
-
-/// The header block. Later fields go here, because a new field of [`Header`] would break programs that
-/// construct one. Older releases ignore them.
-#[derive(Serialize, Deserialize)]
-struct HeaderBlock {
-    #[serde(flatten)]
-    header: Header,
-    /// The values of `CONFIG SET`.
+    /// The values of `CONFIG SET`, by name. Only the header in a file has them, and not the reply to `KV.BACKUP BEGIN`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    settings: BTreeMap<String, String>,
+    pub settings: BTreeMap<String, String>,
 }
 
 /// The position and size of one group in a backup.
@@ -160,19 +152,11 @@ pub struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     /// Writes the magic number and the header.
-    pub fn new(to: W, header: &Header) -> io::Result<Self> {
-        Self::with_settings(to, header, BTreeMap::new())
-    }
-
-    pub(crate) fn with_settings(
-        mut to: W,
-        header: &Header,
-        settings: BTreeMap<String, String>,
-    ) -> io::Result<Self> {
+    pub fn new(mut to: W, header: &Header) -> io::Result<Self> {
         to.write_all(MAGIC)?;
         let mut writer =
             Self { to, checksum: crc32c::crc32c(MAGIC), block: Vec::new(), records: 0, bytes: 0 };
-        writer.block = serde_json::to_vec(&HeaderBlock { header: header.clone(), settings })?;
+        writer.block = serde_json::to_vec(header)?;
         writer.write_block(HEADER)?;
         Ok(writer)
     }
@@ -265,7 +249,6 @@ pub enum FileError {
 pub struct Reader<R> {
     from: R,
     header: Header,
-    settings: BTreeMap<String, String>,
     checksum: u32,
     /// The number of bytes verified so far.
     valid_bytes: u64,
@@ -290,7 +273,6 @@ impl<R: Read> Reader<R> {
         let mut reader = Self {
             from,
             header: Header::default(),
-            settings: BTreeMap::new(),
             checksum: crc32c::crc32c(MAGIC),
             valid_bytes: MAGIC.len() as u64,
             block: Vec::new(),
@@ -303,9 +285,8 @@ impl<R: Read> Reader<R> {
         if reader.block()? != HEADER {
             return Err(reader.damaged("the first block is not the header"));
         }
-        HeaderBlock { header: reader.header, settings: reader.settings } =
-            serde_json::from_slice(&reader.block)
-                .map_err(|error| FileError::Newer(format!("an unsupported header ({error})")))?;
+        reader.header = serde_json::from_slice(&reader.block)
+            .map_err(|error| FileError::Newer(format!("an unsupported header ({error})")))?;
         reader.next = reader.block.len();
         Ok(reader)
     }
@@ -313,11 +294,6 @@ impl<R: Read> Reader<R> {
     /// The backup's header.
     pub const fn header(&self) -> &Header {
         &self.header
-    }
-
-    /// The settings that `CONFIG SET` had stored, by name.
-    pub(crate) const fn settings(&self) -> &BTreeMap<String, String> {
-        &self.settings
     }
 
     /// The sources of the function libraries. The list is complete once [`record`](Self::record) has returned
@@ -531,6 +507,23 @@ mod tests {
         assert_eq!(writer.block[0], 192);
         assert_eq!(Kind::from_number(writer.block[0] & !IS_MORE), None);
         assert_eq!(take_record(&mut &writer.block[..]), Some(record));
+    }
+
+    #[test]
+    fn a_backup_of_0_2_6_with_settings_is_read_and_written_unchanged() {
+        let header = concat!(
+            r#"{"id":"9a99afa3aba0f632","taken_at":1799184199527,"version":"0.2.6","cluster":"428c47a2016b46aa","#,
+            r#""node":1,"groups":[{"group":0,"slot":6,"revision":4,"clock":1799184198375,"keys":0,"bytes":0}],"#,
+            r#""users":{"app":"id=1115379192809191156 on resetchannels -@all","default":"on nopass ~* &* +@all"},"#,
+            r#""settings":{"maxmemory-policy":"allkeys-lru"}}"#,
+        );
+        let trailer = [&b"\x03\x10\0\0\0"[..], &[0; 16], b"\xf0e\x93^"].concat();
+        let file = [&b"kvbackup\x01P\x01\0\0"[..], header.as_bytes(), b"\x87-\x94\xa8", &trailer].concat();
+        let reader = Reader::open(&file[..]).unwrap();
+        assert_eq!(reader.header().settings["maxmemory-policy"], "allkeys-lru");
+        let mut copy = Vec::new();
+        Writer::new(&mut copy, reader.header()).unwrap().end().unwrap();
+        assert_eq!(copy, file);
     }
 
     /// Every later version must read these bytes.

@@ -29,7 +29,8 @@ pub(crate) fn merge(
     to: impl Write,
 ) -> Result<(), FileError> {
     let mut first = Reader::open(parts.next().ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?)?;
-    let mut file = Writer::with_settings(to, header, first.settings().clone())?;
+    let settings = first.header().settings.clone();
+    let mut file = Writer::new(to, &Header { settings, ..header.clone() })?;
     copy_records(&mut first, &mut file)?;
     first.libraries().iter().try_for_each(|source| file.library(source))?;
     for part in parts {

@@ -70,7 +70,7 @@ pub(crate) fn read_states_through(
         (0..shards.groups()).map(|_| Store::for_restore(shards, clock - setback, revision)).collect();
     if let Some(first) = states.first_mut() {
         first.restore_users(backup.header().users.clone());
-        first.restore_settings(backup.settings().clone());
+        first.restore_settings(backup.header().settings.clone());
     }
     if let Some(cache) = cache {
         states.iter_mut().zip(0..).try_for_each(|(state, group)| state.spill_to(cache, group))?;
@@ -242,7 +242,7 @@ pub(crate) fn write(
 pub(super) fn begin<W: Write>(to: W, header: &Header, first: &Store) -> io::Result<Writer<W>> {
     let mut settings = first.settings().to_map();
     settings.retain(|name, _| !Setting::is_reset_marker(name));
-    let mut file = Writer::with_settings(to, header, settings)?;
+    let mut file = Writer::new(to, &Header { settings, ..header.clone() })?;
     first.functions().sources().try_for_each(|source| file.library(source))?;
     Ok(file)
 }

@@ -1,6 +1,7 @@
 //! `kvstore`'s backups, as the subcommands and a restore see them.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Read, Write},
     path::Path,
     time::Duration,
@@ -37,13 +38,13 @@ impl BackupFormat for Backups {
         let backup = Reader::open(from).map_err(Failure::error)?;
         let header = backup.header();
         let mut json = to_json(backup.header());
-        json["settings"] = json!(backup.settings());
+        json["settings"] = json!(header.settings);
         let mut lines = vec![
             format!("cluster   {}, taken at node {}", header.cluster, header.node),
             format!("taken     {}, by kvstore {}", utc(header.taken_at), header.version),
             format!("id        {}", header.id),
         ];
-        lines.extend(backup.settings().iter().map(|(name, value)| format!("setting   {name} {value}")));
+        lines.extend(header.settings.iter().map(|(name, value)| format!("setting   {name} {value}")));
         lines.extend(header.caveats.iter().map(|caveat| format!("note      {caveat}")));
         let mut table = Table::new(&["GROUP", "SLOT", "REVISION", "KEYS", "BYTES"]);
         for group in &header.groups {
@@ -117,7 +118,8 @@ pub(crate) fn keys(count: u64) -> String {
 }
 
 fn to_json(header: &Header) -> serde_json::Value {
-    let mut object = json!(header);
+    // Not every header has the settings, so only `describe` shows them.
+    let mut object = json!(Header { settings: BTreeMap::new(), ..header.clone() });
     // Only the names: the rules contain password hashes.
     object["users"] = json!(header.users.keys().collect::<Vec<_>>());
     object["keys"] = json!(header.keys());
