@@ -2,7 +2,7 @@
 //!
 //! [`Reader`] and [`Writer`] implement the file format, which every later version can read.
 //! [`save_directory`] backs up the data directory of a stopped node. A running cluster is backed up with
-//! `KV.BACKUP`, and [`Config::restore`](crate::node::Config::restore) bootstraps a cluster from the file.
+//! `KV.BACKUP`, and [`NodeConfig::restore`](crate::node::NodeConfig::restore) bootstraps a cluster from the file.
 
 pub(crate) mod export;
 pub(crate) mod fingerprint;

@@ -92,7 +92,7 @@ impl Application for Store {
         let (bound, listeners) = Bound::bind(ports, &self.config)?;
         self.bound = bound;
         open_files::raise_limit(&self.config)?;
-        let drain = self.config.node().request_timeout() + FLUSH_TIMEOUT;
+        let drain = self.config.request_timeout() + FLUSH_TIMEOUT;
         let quorum_loss_timeout = self.config.quorum_loss_timeout;
         ports.serve("Redis clients", drain, |clients| serve(clients, listeners, quorum_loss_timeout));
         Ok(())

@@ -1,13 +1,18 @@
 //! The settings of a node, and their validation.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    ops::{Deref, DerefMut},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use kvstore_blobs::BlobPlugin;
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos::plugins::Plugins;
-use paxos_backends::Backend;
+
 use paxos_server::{
-    ArchiveConfig, Automatic, Failure, NodeConfig, Program,
+    Failure, NodeConfig, Program,
     internal::{check_advertised, check_for_server, check_listener, hold_rollback, set_platform},
 };
 
@@ -23,47 +28,24 @@ use crate::{
 
 /// The settings of a node. Each field corresponds to a flag of `kvstore serve`, whose `--help` has the
 /// details. Addresses are `host:port`.
+///
+/// It dereferences to its [`node`](Self::node), so `config.cluster` is `config.node.cluster`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// This node's id, at least 1.
-    pub id: u64,
-    /// The data directory. It is created on the first start.
-    pub data_dir: PathBuf,
-    /// The storage backend, which may be a [plug-in](Backend::Plugin). The default is the fastest durable one that
-    /// is built in.
-    pub storage: Backend,
+    /// The node's identity, storage and replication.
+    pub node: NodeConfig,
     /// The most bytes of values to keep in memory; the others are on disk. Zero keeps all values in memory.
     pub value_cache: u64,
     /// The engine for values on disk. The default is that of the data directory, or else the best that is
     /// built in.
     pub value_storage: Option<ValueStorage>,
-    /// The ids and peer addresses of the initial members, to bootstrap a new cluster.
-    pub cluster: Option<BTreeMap<u64, String>>,
-    /// The peer addresses of some nodes of a running cluster, to join it.
-    pub join: Vec<String>,
-    /// Continuous backup.
-    pub archive: ArchiveConfig,
-    /// Discovery and automatic membership.
-    pub automatic: Automatic,
-    /// A backup file, or the URL of a backup or an archive, with which to bootstrap [`cluster`](Self::cluster).
-    pub restore: Option<PathBuf>,
-    /// The point to which that archive is restored.
-    pub restore_to: paxos_server::RestorePoint,
-    /// Which of its histories is restored, if it has several.
-    pub restore_history: Option<String>,
-    /// Whether a restored cluster time that is ahead of this machine's clock is set back.
-    pub restore_reset_time: bool,
     /// Whether the restored keys and hash fields lose their TTLs.
     pub restore_without_ttls: bool,
-    /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
-    pub cluster_name: Option<String>,
     /// The number of groups. The default is that of the existing cluster or the backup, or else 1.
     pub groups: Option<u16>,
     /// Whether to shard a cluster that has never been sharded, once all its nodes are up.
     pub sharded: bool,
-    /// The listener for other nodes. The default is this node's address in `cluster`.
-    pub peer: Option<String>,
     /// The plaintext listener for Redis clients. With port 0, the system picks a port.
     pub resp: Option<String>,
     /// The plaintext HTTP listener. With port 0, the system picks a port.
@@ -81,8 +63,6 @@ pub struct Config {
     pub monitor_password: Option<Secret>,
     /// The TLS listeners, and TLS between nodes.
     pub tls: TlsConfig,
-    /// The address at which other nodes reach `peer`, if it differs.
-    pub advertise_peer: Option<String>,
     /// The address at which clients reach `resp`, if it differs.
     pub advertise_resp: Option<String>,
     /// The address at which clients reach `tls.resp`, if it differs.
@@ -103,40 +83,36 @@ pub struct Config {
     pub max_memory_policy: EvictionPolicy,
     /// Whether the memory limit follows the size of the cgroup.
     pub(crate) derives_max_memory: bool,
-    /// How long a follower waits for the leader before it starts an election.
-    pub election_timeout: Duration,
-    /// How often the leader sends heartbeats.
-    pub heartbeat_interval: Duration,
     /// How long the node may be without a majority before it disconnects its clients. Zero means never.
     pub quorum_loss_timeout: Option<Duration>,
-    /// Whether the leader serves reads under a lease, which relies on clocks.
-    pub lease_reads: bool,
     /// Whether the leaders of several groups are spread over the nodes.
     pub balance_leaders: bool,
-    /// The number of log entries between a group's snapshots.
-    pub snapshot_entries: Option<u64>,
-    /// The number of log bytes between a group's snapshots.
-    pub snapshot_bytes: Option<u64>,
-    /// The number of log entries that a group retains before its snapshot.
-    pub snapshot_tail: Option<u64>,
-    /// The number of snapshots kept per group.
-    pub snapshot_keep: u16,
-    /// The read rate of the background scrub. Zero disables it.
-    pub scrub_bytes_per_second: u64,
-    /// How often the scrub reads all logs.
-    pub scrub_interval: Duration,
     pub(crate) platform: Arc<dyn Platform>,
 }
 
+impl Deref for Config {
+    type Target = NodeConfig;
+
+    fn deref(&self) -> &NodeConfig {
+        &self.node
+    }
+}
+
+impl DerefMut for Config {
+    fn deref_mut(&mut self) -> &mut NodeConfig {
+        &mut self.node
+    }
+}
+
 impl Config {
-    /// The defaults of `kvstore serve`. A new node also needs [`cluster`](Self::cluster) or
-    /// [`join`](Self::join).
+    /// The defaults of `kvstore serve`. A new node also needs [`cluster`](NodeConfig::cluster) or
+    /// [`join`](NodeConfig::join).
     pub fn new(id: u64, data_dir: impl Into<PathBuf>) -> Self {
         Self::with_node(NodeConfig::new(id, data_dir))
     }
 
     /// Registers plug-ins, as [`main_with`](crate::cli::main_with) does. This does not change
-    /// [`storage`](Self::storage) or [`value_storage`](Self::value_storage).
+    /// [`storage`](NodeConfig::storage) or [`value_storage`](Self::value_storage).
     #[must_use]
     pub fn with_plugins(self, plugins: Plugins) -> Self {
         Self { platform: Arc::new(System(plugins)), ..self }
@@ -149,24 +125,12 @@ impl Config {
     /// The defaults of all other settings.
     pub(crate) fn with_node(node: NodeConfig) -> Self {
         Self {
-            id: node.id,
-            data_dir: node.data_dir,
-            storage: node.storage,
+            node,
             value_cache: 0,
             value_storage: None,
-            cluster: node.cluster,
-            join: node.join,
-            archive: node.archive,
-            automatic: node.automatic,
-            restore: node.restore,
-            restore_to: node.restore_to,
-            restore_history: node.restore_history,
-            restore_reset_time: node.restore_reset_time,
             restore_without_ttls: false,
-            cluster_name: node.cluster_name,
             groups: None,
             sharded: false,
-            peer: node.peer,
             resp: Some("127.0.0.1:6379".into()),
             http: Some("127.0.0.1:7201".into()),
             sentinel: None,
@@ -175,7 +139,6 @@ impl Config {
             allow_unauthenticated_peers: false,
             monitor_password: None,
             tls: TlsConfig::default(),
-            advertise_peer: node.advertise_peer,
             advertise_resp: None,
             advertise_tls_resp: None,
             advertise_sentinel: None,
@@ -186,52 +149,16 @@ impl Config {
             server: Options::default(),
             max_memory_policy: EvictionPolicy::default(),
             derives_max_memory: false,
-            election_timeout: node.election_timeout,
-            heartbeat_interval: node.heartbeat_interval,
             quorum_loss_timeout: None,
-            lease_reads: node.lease_reads,
             balance_leaders: true,
-            snapshot_entries: node.snapshot_entries,
-            snapshot_bytes: node.snapshot_bytes,
-            snapshot_tail: node.snapshot_tail,
-            snapshot_keep: node.snapshot_keep,
-            scrub_bytes_per_second: node.scrub_bytes_per_second,
-            scrub_interval: node.scrub_interval,
             platform: Arc::new(System::default()),
         }
-    }
-
-    /// The settings that are not specific to `kvstore`.
-    pub(super) fn node(&self) -> NodeConfig {
-        let mut node = NodeConfig::new(self.id, &self.data_dir);
-        node.storage = self.storage;
-        node.cluster.clone_from(&self.cluster);
-        node.archive.clone_from(&self.archive);
-        node.automatic.clone_from(&self.automatic);
-        node.join.clone_from(&self.join);
-        node.restore.clone_from(&self.restore);
-        node.restore_to.clone_from(&self.restore_to);
-        node.restore_history.clone_from(&self.restore_history);
-        node.restore_reset_time = self.restore_reset_time;
-        node.cluster_name.clone_from(&self.cluster_name);
-        node.peer.clone_from(&self.peer);
-        node.advertise_peer.clone_from(&self.advertise_peer);
-        node.election_timeout = self.election_timeout;
-        node.heartbeat_interval = self.heartbeat_interval;
-        node.lease_reads = self.lease_reads;
-        node.snapshot_entries = self.snapshot_entries;
-        node.snapshot_bytes = self.snapshot_bytes;
-        node.snapshot_tail = self.snapshot_tail;
-        node.snapshot_keep = self.snapshot_keep;
-        node.scrub_bytes_per_second = self.scrub_bytes_per_second;
-        node.scrub_interval = self.scrub_interval;
-        node
     }
 
     /// The settings for [`paxos_server::Server`].
     pub(crate) fn for_server(&self) -> paxos_server::Config {
         let mut config = paxos_server::Config::new(self.id, &self.data_dir);
-        config.node = self.node();
+        config.node.clone_from(&self.node);
         config.http.clone_from(&self.http);
         config.tls_http.clone_from(&self.tls.http);
         config.advertise_http.clone_from(&self.advertise_http);

@@ -23,7 +23,7 @@ mod stranded;
 mod values;
 
 pub use kvstore_blobs::Engine as ValueStorage;
-pub use paxos_server::{ArchiveAccess, ArchiveConfig, Automatic, RestorePoint};
+pub use paxos_server::{ArchiveAccess, ArchiveConfig, Automatic, NodeConfig, RestorePoint};
 
 pub(crate) use self::{application::server, serving::Serving};
 pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};

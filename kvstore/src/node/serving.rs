@@ -62,7 +62,7 @@ impl Serving {
             route: config.route,
             max_clients: config.max_clients,
             shutdown: config.shutdown_command,
-            request_timeout: config.node().request_timeout(),
+            request_timeout: config.request_timeout(),
             read: if config.lease_reads { Read::Lease } else { Read::Linearizable },
             limits: Limits::default(),
         };
