@@ -64,8 +64,6 @@ pub(super) struct TlsOptions {
 impl TlsOptions {
     pub(super) fn config(&self) -> TlsConfig {
         let Self { resp, http, client_auth, peers, peer_name } = self.clone();
-        let peers =
-            peers.unwrap_or(if net::certificates().is_some() { PeerTls::Require } else { PeerTls::Off });
         TlsConfig { resp, http, client_auth, peers, peer_name }
     }
 }

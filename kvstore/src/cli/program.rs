@@ -195,11 +195,7 @@ impl CommandLine for KvStore {
         flags: &ArgMatches,
     ) -> Result<(Server<Arc<Serving>>, paxos_server::Config)> {
         let options: ServeOptions = parse(flags)?;
-        let (server, mut settings) =
-            serve::server(options.node_config(node, self.0)?, flags.get_flag("witness"));
-        // The server distinguishes a default from the operator's choice.
-        settings.tls_peers = options.tls.peers;
-        Ok((server, settings))
+        Ok(serve::server(options.node_config(node, self.0)?, flags.get_flag("witness")))
     }
 
     fn demo(&self, flags: &ArgMatches) -> Result<Box<dyn Demo>> {
@@ -260,6 +256,36 @@ mod tests {
         // An embedded node shares its container with the rest of the program.
         let embedded =
             crate::node::Config { derives_max_memory: true, ..crate::node::Config::new(1, "kvstore-data") };
-        assert_eq!(format!("{config:#?}"), format!("{embedded:#?}"));
+        assert_eq!(format!("{config:#?}"), format!("{:#?}", embedded.resolved()));
+    }
+
+    #[test]
+    fn flags_and_embedding_programs_get_the_same_plaintext_listener() {
+        use paxos_server::internal::listener;
+
+        use crate::node::{Config, DEFAULT_RESP};
+
+        for (client_auth, given, expected) in [
+            (false, None, Some(DEFAULT_RESP)),
+            (true, None, None),
+            (true, Some(DEFAULT_RESP), Some(DEFAULT_RESP)),
+            (true, Some("host:1"), Some("host:1")),
+            (false, Some("off"), None),
+        ] {
+            let mut embedded = Config::new(1, "data");
+            let mut words = vec!["kvstore", "serve", "--id", "1"];
+            embedded.tls.client_auth = client_auth;
+            words.extend(client_auth.then_some("--tls-client-auth"));
+            if let Some(given) = given {
+                embedded.resp = listener(given);
+                words.extend(["--resp", given]);
+            }
+            let matches = cli::command(&KvStore(Plugins::default())).get_matches_from(words);
+            let flags: ServeOptions = parse(matches.subcommand().unwrap().1).unwrap();
+            let served = flags.node_config(embedded.node.clone(), Plugins::default()).unwrap();
+            for config in [embedded, served] {
+                assert_eq!(config.resolved().resp.as_deref(), expected, "{client_auth} {given:?}");
+            }
+        }
     }
 }

@@ -16,7 +16,7 @@ use paxos_server::{
 use super::credentials::{TlsOptions, read_password};
 use crate::{
     net::Secret,
-    node::{self, Config, Serving, ValueStorage},
+    node::{self, Config, DEFAULT_RESP, Serving, ValueStorage},
     program::Result,
     settings::{
         Options, Route, Shutdown, cgroup, max_memory_within,
@@ -70,7 +70,7 @@ pub(super) fn finish(serve: Command) -> Command {
 #[derive(Clone, Debug, Args)]
 pub(super) struct ServeOptions {
     /// The listener for Redis clients; off: only --tls-resp, which is the default with --tls-client-auth
-    #[arg(long, env = "KVSTORE_RESP", value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
+    #[arg(long, env = "KVSTORE_RESP", value_name = "HOST:PORT", default_value = DEFAULT_RESP)]
     #[arg(default_value_if("tls-client-auth", "true", "off"))]
     resp: String,
     /// The listener for the web page, /metrics, /status, /livez, /readyz and /trafficz; off: only --tls-http
@@ -83,7 +83,7 @@ pub(super) struct ServeOptions {
     #[command(flatten, next_help_heading = "Storage")]
     storage: ValueOptions,
     #[command(flatten, next_help_heading = "TLS")]
-    pub(super) tls: TlsOptions,
+    tls: TlsOptions,
     #[command(flatten, next_help_heading = "Clients")]
     clients: ClientHandlingOptions,
     #[command(flatten, next_help_heading = "Clients")]

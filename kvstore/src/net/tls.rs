@@ -36,7 +36,7 @@ pub(crate) fn has_ca() -> bool {
     certificates().is_some_and(Certificates::can_verify_clients)
 }
 
-/// Where a node uses TLS. The default is nowhere.
+/// Where a node uses TLS. By default, that is only between nodes, and only if certificates are installed.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct TlsConfig {
@@ -44,11 +44,11 @@ pub struct TlsConfig {
     pub resp: Option<String>,
     /// The HTTPS listener, as `host:port`.
     pub http: Option<String>,
-    /// Whether Redis clients must present a certificate from a trusted CA. Clients of the plaintext
-    /// [listener](crate::node::Config::resp) present none, so set that to `None`.
+    /// Whether Redis clients must present a certificate from a trusted CA. There is then no plaintext
+    /// [listener](crate::node::Config::resp) by default, because its clients present none.
     pub client_auth: bool,
-    /// Whether nodes use mutual TLS with each other.
-    pub peers: PeerTls,
+    /// Mutual TLS between nodes. By default it is required if certificates are installed.
+    pub peers: Option<PeerTls>,
     /// A name that every node's certificate must be valid for. The default is `kvstore-node`.
     pub peer_name: Option<String>,
 }

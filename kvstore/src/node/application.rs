@@ -31,6 +31,7 @@ use crate::{
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn server(config: Config) -> Server<Arc<Serving>> {
+    let config = config.resolved();
     let program = config.program();
     let store = Store { config, bound: Bound::default(), machines: None };
     Server::application(program, store).task(async |serving| serving.run().await)
@@ -102,7 +103,8 @@ impl Application for Store {
         let config = &self.config;
         let Addresses { resp, tls_resp, .. } = self.bound.addresses(config, peer, None);
         // Callers send the password. Only `require` shows that all of them have certificates.
-        let prefers_tls = config.tls.peers == PeerTls::Require && !config.server.access.password.0.is_empty();
+        let prefers_tls =
+            config.peer_tls() == PeerTls::Require && !config.server.access.password.0.is_empty();
         let tls = tls_resp.filter(|_| config.resp.is_none() || prefers_tls);
         Some(tls.map_or(resp, |address| format!("{TLS_SCHEME}{address}")))
     }

@@ -13,7 +13,7 @@ use paxos::plugins::Plugins;
 
 use paxos_server::{
     Failure, NodeConfig, Program,
-    internal::{check_advertised, check_for_server, check_listener, hold_rollback, set_platform},
+    internal::{check_advertised, check_for_server, check_listener, hold_rollback, peer_tls, set_platform},
 };
 
 use super::{ValueStorage, error::Cause};
@@ -25,6 +25,11 @@ use crate::{
     settings::{Options, Route, Shutdown},
     values::ValueDirectory,
 };
+
+pub(crate) const DEFAULT_RESP: &str = "127.0.0.1:6379";
+
+/// Distinguishes the default of [`Config::resp`] from the choice of the same address.
+const AUTO: &str = "auto";
 
 /// The settings of a node. Each field corresponds to a flag of `kvstore serve`, whose `--help` has the
 /// details. Addresses are `host:port`.
@@ -46,7 +51,8 @@ pub struct Config {
     pub groups: Option<u16>,
     /// Whether to shard a cluster that has never been sharded, once all its nodes are up.
     pub sharded: bool,
-    /// The plaintext listener for Redis clients. With port 0, the system picks a port.
+    /// The plaintext listener for Redis clients. With port 0, the system picks a port. The default is `auto`, which
+    /// means `127.0.0.1:6379`, or no listener with [`client_auth`](TlsConfig::client_auth).
     pub resp: Option<String>,
     /// The plaintext HTTP listener. With port 0, the system picks a port.
     pub http: Option<String>,
@@ -131,7 +137,7 @@ impl Config {
             restore_without_ttls: false,
             groups: None,
             sharded: false,
-            resp: Some("127.0.0.1:6379".into()),
+            resp: Some(AUTO.into()),
             http: Some("127.0.0.1:7201".into()),
             sentinel: None,
             sentinel_without_password: false,
@@ -168,10 +174,23 @@ impl Config {
         config.allow_unauthenticated_peers = self.allow_unauthenticated_peers;
         hold_rollback(&mut config, self.server.upgrade.hold_level);
         config.certificates = net::certificates().cloned();
-        config.tls_peers = Some(self.tls.peers);
+        config.tls_peers = self.tls.peers;
         config.tls_peer_name.clone_from(&self.tls.peer_name);
         set_platform(&mut config, self.platform.clone());
         config
+    }
+
+    /// Decides the defaults that depend on other settings.
+    pub(crate) fn resolved(mut self) -> Self {
+        if self.resp.as_deref() == Some(AUTO) {
+            // A plaintext port would bypass the client certificates.
+            self.resp = (!self.tls.client_auth).then(|| DEFAULT_RESP.into());
+        }
+        self
+    }
+
+    pub(super) fn peer_tls(&self) -> PeerTls {
+        peer_tls(&self.for_server())
     }
 
     /// Validates the settings that `paxos-server` does not know.
@@ -223,7 +242,8 @@ impl Config {
     /// Valid settings that have no effect, or not the expected one.
     pub(super) fn warnings(&self) -> Vec<String> {
         let certificate = net::certificates().filter(|certificates| certificates.can_serve());
-        let serves_tls = self.tls.resp.is_some() || self.tls.http.is_some() || self.tls.peers != PeerTls::Off;
+        let serves_tls =
+            self.tls.resp.is_some() || self.tls.http.is_some() || self.peer_tls() != PeerTls::Off;
         let ignored = (!self.storage.is_durable() && self.server.room.min_free_disk.is_some())
             .then(|| "--min-free-disk is ignored with --storage memory".to_owned());
         let defect =

@@ -25,5 +25,5 @@ mod values;
 pub use kvstore_blobs::Engine as ValueStorage;
 pub use paxos_server::{ArchiveAccess, ArchiveConfig, Automatic, NodeConfig, RestorePoint};
 
-pub(crate) use self::{application::server, serving::Serving};
+pub(crate) use self::{application::server, config::DEFAULT_RESP, serving::Serving};
 pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};

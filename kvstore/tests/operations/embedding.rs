@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvstore::{
-    net::Client,
+    net::{Client, PeerTls},
     node::{Config, Node},
     resp::Value,
 };
@@ -14,6 +14,8 @@ fn config(data_dir: &Path) -> Config {
     config.cluster = Some([(1, format!("{HOST}:{}", free_ports(1)[0]))].into());
     config.resp = Some("127.0.0.1:0".into());
     config.http = Some("127.0.0.1:0".into());
+    // Another test installs a CA for the whole process.
+    config.tls.peers = Some(PeerTls::Off);
     config
 }
 

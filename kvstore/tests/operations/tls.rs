@@ -520,6 +520,39 @@ fn answer(endpoint: &str, words: &str) -> Result<String, String> {
     asked.map(|answer| format!("{answer:?}")).map_err(|error| error.to_string())
 }
 
+#[tokio::test]
+async fn an_embedded_node_with_certificates_has_no_plaintext_port_for_peers_or_certified_clients() {
+    const NAME: &str =
+        "tls::an_embedded_node_with_certificates_has_no_plaintext_port_for_peers_or_certified_clients";
+    const VARIABLE: &str = "KVSTORE_TEST_CERTIFICATES";
+    // Certificates belong to a process, so the node needs its own.
+    let Some(set) = std::env::var_os(VARIABLE).map(std::path::PathBuf::from) else {
+        let directory = tempfile::tempdir().expect("a directory");
+        let set = directory.path().join("set");
+        certificates(&set);
+        let mut child = std::process::Command::new(std::env::current_exe().expect("the test binary"));
+        let text =
+            output_text(&child.args(["--exact", NAME]).env(VARIABLE, set).output().expect("a process"));
+        assert!(text.contains("1 passed"), "{text}");
+        return;
+    };
+    let pair = (set.join("node-1.crt"), set.join("node-1.key"));
+    install_certificates(
+        Certificates::from_files(Some(pair), Some(set.join("ca.crt"))).expect("certificates"),
+    );
+    let mut config = kvstore::node::Config::new(1, set.join("data"));
+    config.cluster = Some([(1, format!("{HOST}:{}", free_ports(1)[0]))].into());
+    config.http = Some(format!("{HOST}:0"));
+    config.tls.resp = Some(format!("{HOST}:0"));
+    config.tls.client_auth = true;
+    let node = kvstore::node::Node::start(config).await.expect("the node starts");
+    let addresses = node.addresses();
+    assert_eq!(addresses.tls_resp.as_ref(), Some(&addresses.resp));
+    let refused = introduction(&addresses.peer, TIMEOUT).await.expect_err("plaintext").to_string();
+    assert!(refused.contains("does not speak TLS, which this node requires"), "{refused}");
+    node.shutdown().await;
+}
+
 #[test]
 fn clients_are_redirected_to_a_port_with_the_same_scheme() {
     let directory = tempfile::tempdir().expect("a directory");

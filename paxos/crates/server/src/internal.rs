@@ -39,7 +39,7 @@ pub use crate::{
 };
 use crate::{
     config::Config,
-    net::{CertificateError, Certificates},
+    net::{CertificateError, Certificates, PeerTls},
     node::{Layout, Starting},
 };
 
@@ -52,6 +52,11 @@ pub fn set_platform(config: &mut Config, platform: Arc<dyn Platform>) {
 /// been upgraded.
 pub const fn hold_rollback(config: &mut Config, holds: bool) {
     config.holds_rollback = holds;
+}
+
+/// [`Config::tls_peers`], or its default.
+pub fn peer_tls(config: &Config) -> PeerTls {
+    config.peer_tls()
 }
 
 /// Lets certificates turn on TLS between nodes only in a new data directory, and in one that has used it.
