@@ -9,7 +9,7 @@ use std::{
 };
 
 use paxos::service::Handle;
-use paxos_benches::services::Service;
+use paxos_benches::internal::Service;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use paxos::core::Config;
-use paxos_benches::lockstep::Lockstep;
+use paxos_benches::internal::Lockstep;
 
 fn commits(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("core: three replicas, commands");

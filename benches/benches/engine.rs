@@ -16,13 +16,7 @@ use bytes::Bytes;
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 use immutable_chunkmap::map::MapS;
 use paxos::{Group, GroupId, core::Config, service::Handle, typed::TypedStateMachine};
-use paxos_benches::{
-    cluster::Counter,
-    engines::{omnipaxos, openraft},
-    lockstep::Lockstep,
-    services::{Service, Sum, load},
-    shapes::{Register, Shape},
-};
+use paxos_benches::internal::{Counter, Lockstep, Register, Service, Shape, Sum, load, omnipaxos, openraft};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::runtime::{Builder, Runtime};
 

@@ -9,7 +9,7 @@ use std::{cell::LazyCell, process::ExitCode, time::Duration};
 
 use criterion::{Criterion, Throughput};
 use paxos_backends::Backend;
-use paxos_benches::kv::{Load, Servers, serve_if_asked};
+use paxos_benches::internal::{Load, Servers, serve_if_asked};
 
 fn commands(criterion: &mut Criterion, backend: Backend) {
     // Start the servers only if one of these benchmarks is selected.

@@ -60,16 +60,18 @@ pub mod blobs;
 pub mod cluster;
 pub mod costs;
 #[cfg(feature = "engines")]
-pub mod engines;
+mod engines;
 mod harness;
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "kv")]
-pub mod kv;
-pub mod lockstep;
+mod kv;
+mod lockstep;
 mod opener;
-#[doc(hidden)]
-pub mod services;
-#[doc(hidden)]
-pub mod shapes;
+#[allow(missing_docs, reason = "only `internal` exports it")]
+mod services;
+#[allow(missing_docs, reason = "only `internal` exports it")]
+mod shapes;
 #[cfg(feature = "state")]
 pub mod state;
 pub mod storage;

@@ -16,10 +16,7 @@ use std::{
 use criterion::{Criterion, SamplingMode, Throughput};
 use paxos::plugins::Plugins;
 use paxos_backends::internal::engines;
-use paxos_server::{
-    Server,
-    kv::{self, EnginePlugin},
-};
+use paxos_server::{Server, kv::EnginePlugin};
 
 use self::nodes::{CALLERS, NAME, Nodes, Records, value};
 

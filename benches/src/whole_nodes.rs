@@ -15,7 +15,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::cluster::Counter;
+use crate::cluster::counter::Counter;
 
 pub(crate) struct WholeNodes {
     /// One for each group.

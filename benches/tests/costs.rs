@@ -4,7 +4,7 @@
 use allocation_counter::measure;
 use bytes::Bytes;
 use paxos::core::Config;
-use paxos_benches::{costs, lockstep::Lockstep};
+use paxos_benches::{costs, internal::Lockstep};
 
 const BASELINE: &str = include_str!("../costs.txt");
 /// Uncounted runs that let buffers reach their steady-state size.

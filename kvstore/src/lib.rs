@@ -27,12 +27,13 @@
 //! | Module | Contents |
 //! |---|---|
 //! | [`node`], [`settings`] | a node and its configuration |
-//! | [`admin`] | the status reports of nodes, and the results of administrative commands |
-//! | [`engine`] | the replicated state machine: data types, commands, their log encoding, and hash slots |
-//! | [`backup`] | the backup file format |
-//! | [`net`] | a small Redis client, and TLS options |
-//! | [`resp`], [`lua`], [`rdb`] | the Redis protocol, the script interpreter, and Redis' dump format |
-//! | [`cli`], [`output`] | the command line, and its non-blocking standard output and error |
+//! | [`net`] | certificates and the login of the process, and a small Redis client |
+//! | [`admin`] | the JSON of `KV.STATUS`, and of the results of administrative commands |
+//! | [`backup`] | reading and writing backup files |
+//! | [`cli`] | the command line |
+//!
+//! [`engine`], [`resp`], [`lua`] and [`rdb`] are the crates of the state machine, the Redis protocol, the script
+//! interpreter and Redis' dump format. The modules above use a few of their types.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
@@ -44,7 +45,6 @@ mod cluster;
 mod coordinator;
 pub mod net;
 pub mod node;
-pub mod output;
 mod planted;
 mod platform;
 mod program;
@@ -55,5 +55,4 @@ pub mod settings;
 mod simulation;
 mod values;
 
-#[doc(inline)]
 pub use {kvstore_engine as engine, kvstore_lua as lua, kvstore_rdb as rdb, kvstore_resp as resp};

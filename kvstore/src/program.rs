@@ -6,9 +6,6 @@ use paxos_server::{Exit, Failure, Program};
 /// The outcome of a subcommand, or of a part of one.
 pub(crate) type Result<T = Exit, E = Failure> = std::result::Result<T, E>;
 
-/// For messages and file names. Whatever opens a store or a peer port needs [`with_plugins`].
-pub(crate) const KVSTORE: Program = with_plugins(Plugins::new(&[]));
-
 pub(crate) const fn with_plugins(plugins: Plugins) -> Program {
     let mut program = Program::new("kvstore");
     program.version = env!("CARGO_PKG_VERSION");

@@ -9,7 +9,7 @@ use paxos::{
     testing::storage::{Endurance, Model, directory_bytes},
 };
 use paxos_backends::{
-    Backend, Wal,
+    Backend,
     internal::{WalOptions, open_wal},
 };
 use paxos_testkit::search;

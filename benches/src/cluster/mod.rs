@@ -29,13 +29,11 @@
 //! [`storage`](crate::storage).
 
 mod comparison;
-mod counter;
+pub(crate) mod counter;
 mod load;
 mod nodes;
 mod wire;
 
-#[doc(hidden)]
-pub use self::counter::Counter;
 pub use self::{
     comparison::Comparison,
     nodes::{COMMAND_BYTES, Cluster},

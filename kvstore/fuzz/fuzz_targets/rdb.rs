@@ -3,7 +3,7 @@
 #![no_main]
 
 use bytes::BytesMut;
-use kvstore::rdb::{Snapshot, Value, functions, packed::crc64, part, read_dump};
+use kvstore::rdb::{Snapshot, Value, functions, packed::crc64, part, read_whole_dump};
 use libfuzzer_sys::fuzz_target;
 
 fn translate(value: Value) {
@@ -21,6 +21,6 @@ fuzz_target!(|data: &[u8]| {
         }
     }
     let payload = [data, &crc64(0, data).to_le_bytes()].concat();
-    let _ = read_dump(&payload).map(translate);
+    let _ = read_whole_dump(&payload).map(|(value, _)| translate(value));
     let _ = functions::decode(&payload, 1 << 20);
 });

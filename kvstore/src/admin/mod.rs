@@ -1,4 +1,4 @@
-//! What operators see and do: status reports, health, metrics, and changes of leaders and members.
+//! The JSON replies of the `KV.*` commands: a [`Report`] for `KV.STATUS`, and an [`Outcome`] per group for a change.
 
 pub(crate) mod backup;
 pub(crate) mod poison;
@@ -7,12 +7,9 @@ pub(crate) mod protocol;
 pub(crate) mod status;
 mod view;
 
-pub use paxos_server::{
-    admin::{
-        BallotReport, FetchReport, GroupReport, HashReport, LeaderChange, MemberReport, Outcome, Reason,
-        Report, Second,
-    },
-    internal::Health,
+pub use paxos_server::admin::{
+    BallotReport, FetchReport, GroupReport, HashReport, LeaderChange, MemberReport, Outcome, PlacementReport,
+    Reason, Report, Second,
 };
 
 pub(crate) use self::{prometheus::expose, view::ClientView};

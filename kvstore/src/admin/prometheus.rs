@@ -5,12 +5,12 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use kvstore_engine::changes::{ConsumerLag, consumer_lags};
 use paxos::metrics::{Exposition, Kind};
+use paxos_server::internal::errors;
 use tokio::time::timeout;
 
 use super::status::is_stopping;
 use crate::{
     cluster::{Cluster, LOCAL, Replica},
-    output,
     services::{Services, metrics::Metrics},
     settings::cgroup,
 };
@@ -78,7 +78,7 @@ pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Expo
         to.value(&[], value);
     }
     to.family("kvstore_log_dropped_lines_total", Kind::Counter, "Log lines that could not be written");
-    to.value(&[], output::errors().dropped());
+    to.value(&[], errors().dropped());
 
     let replicas = cluster.replicas.local();
     let parked = replicas.iter().map(|replica| replica.parked()).sum();

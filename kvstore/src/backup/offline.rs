@@ -7,8 +7,7 @@ use std::{
 
 use kvstore_engine::{Machine, ReplyBudget, Store, events::Feed, session_limits};
 use paxos::{GroupId, StateMachine as _, plugins::Plugins, sessions::Sessions};
-pub use paxos_server::backup::{Directory as Source, DirectoryError};
-use paxos_server::backup::{Salvage, Salvaged};
+use paxos_server::backup::{Directory, DirectoryError, Salvage, Salvaged};
 
 use super::{
     format::{GroupHeader, Header},
@@ -22,22 +21,13 @@ use crate::{
 /// The memory for values if the node keeps them on disk.
 const VALUE_CACHE_BYTES: u64 = 64 << 20;
 
-/// Writes a backup of everything that a stopped node has stored, using a temporary copy in `copy_in`. `to`
-/// receives the header and returns the destination. Fails if a plug-in has written the snapshots or the values.
-pub async fn save_directory<W: Write>(
-    source: &Source,
-    copy_in: &Path,
-    to: impl FnOnce(&Header) -> W,
-) -> Result<Header, DirectoryError> {
-    save_directories(std::slice::from_ref(source), Plugins::default(), copy_in, to).await
-}
-
-/// Like [`save_directory`], but takes each group from the most recent of several nodes.
+/// Writes a backup of everything that stopped nodes have stored, with each group from the most recent of them, using a
+/// temporary copy in `copy_in`. `to` receives the header and returns the destination.
 ///
 /// The header comes first, so each group is replayed once for that. The groups of several nodes may not fit into
 /// memory together, so those are replayed again for their keys.
 pub(crate) async fn save_directories<W: Write>(
-    sources: &[Source],
+    sources: &[Directory],
     plugins: Plugins,
     copy_in: &Path,
     to: impl FnOnce(&Header) -> W,

@@ -233,7 +233,10 @@ fn parse<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
 
 #[cfg(test)]
 mod tests {
+    use paxos_server::internal::listener;
+
     use super::*;
+    use crate::node::{Config, DEFAULT_RESP};
 
     #[test]
     fn the_command_line_is_consistent() {
@@ -254,17 +257,12 @@ mod tests {
         let options: ServeOptions = parse(matches.subcommand().unwrap().1).unwrap();
         let config = options.node_config(NodeConfig::new(1, "kvstore-data"), Plugins::default()).unwrap();
         // An embedded node shares its container with the rest of the program.
-        let embedded =
-            crate::node::Config { derives_max_memory: true, ..crate::node::Config::new(1, "kvstore-data") };
+        let embedded = Config { derives_max_memory: true, ..Config::new(1, "kvstore-data") };
         assert_eq!(format!("{config:#?}"), format!("{:#?}", embedded.resolved()));
     }
 
     #[test]
     fn flags_and_embedding_programs_get_the_same_plaintext_listener() {
-        use paxos_server::internal::listener;
-
-        use crate::node::{Config, DEFAULT_RESP};
-
         for (client_auth, given, expected) in [
             (false, None, Some(DEFAULT_RESP)),
             (true, None, None),

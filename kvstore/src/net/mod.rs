@@ -23,11 +23,11 @@ pub(crate) use self::{
     error_code::TOO_MANY_CLIENTS,
     login::split_login,
     node_tls::NodeTls,
-    tls::{certificates, has_ca, use_tls_by_default},
+    tls::{TlsConfigError, certificates, has_ca, use_tls_by_default},
 };
 pub use self::{
     client::{Client, ClientError},
     error_code::ErrorCode,
     login::{Login, install_login},
-    tls::{TlsConfig, TlsConfigError, install_certificates},
+    tls::{TlsConfig, install_certificates},
 };

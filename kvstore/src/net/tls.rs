@@ -55,9 +55,7 @@ pub struct TlsConfig {
 
 /// A [`TlsConfig`] that is inconsistent, or that needs certificates which are not installed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-#[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum TlsConfigError {
+pub(crate) enum TlsConfigError {
     #[error("{0} needs --tls-cert and --tls-key; 'kvstore certs' creates test certificates")]
     NoCertificate(&'static str),
     #[error("--tls-client-auth needs --tls-ca, the CAs that issue client certificates")]

@@ -11,16 +11,16 @@ mod table;
 mod tuned;
 mod tuning;
 
-#[doc(hidden)]
-pub use self::tuned::Tuned;
 pub use self::{
     keyspace_events::KeyspaceEvents,
     options::{AccessOptions, BufferLimits, ClusterMode, Options, QuotaLimits, UpgradeOptions},
-    startup::{Route, Settings, Shutdown},
+    startup::{Route, Shutdown},
 };
 pub(crate) use self::{
     options::max_memory_within,
     push_limits::PushLimits,
+    startup::Settings,
     table::{Effect, Setting},
+    tuned::Tuned,
     tuning::Tuning,
 };

@@ -10,7 +10,7 @@ use crate::resp::Limits;
 
 /// The settings that have no default.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// This node's ID.
     pub node: NodeId,
     /// The cluster's display name.

@@ -7,7 +7,7 @@ use std::sync::{
 
 /// A value that can change at any time. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Tuned(Arc<AtomicU64>);
+pub(crate) struct Tuned(Arc<AtomicU64>);
 
 impl Tuned {
     pub(crate) fn new(value: u64) -> Self {
@@ -15,12 +15,12 @@ impl Tuned {
     }
 
     /// The current value.
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 
     /// Changes the value, with immediate effect.
-    pub fn set(&self, value: u64) {
+    pub(crate) fn set(&self, value: u64) {
         self.0.store(value, Relaxed);
     }
 }

@@ -17,6 +17,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! This crate is a part of `kvstore`, and exports what that needs. Only the items in this page's example, and the types
+//! that `kvstore`'s own API uses, are stable. Any release may change the others.
+//!
 //! The source has seven layers. Each imports only those above it.
 //!
 //! | Layer | Contents |
@@ -104,8 +107,6 @@ mod store;
 mod testing;
 mod types;
 
-#[doc(hidden)]
-pub use self::store::{lag::CLOCK_TOLERANCE_MS, state::MAX_OVERDUE_MS};
 pub use self::{
     commands::common::args::database_index,
     dispatch::probe::{Awaited, Ready, Wait},
@@ -130,7 +131,7 @@ pub use self::{
         keys::Keys,
         limits::{DATABASES, MAX_EXPIRED_PER_TICK, MAX_REPLY_BYTES},
         reply::{Elements, Reply},
-        slots::{HASH_SLOTS, Shards, hash_slot, tagged_slot},
+        slots::{HASH_SLOTS, Shards, hash_slot},
         version::ClusterVersion,
     },
     store::{
@@ -138,9 +139,10 @@ pub use self::{
         functions::Functions,
         keyspace::Keyspace,
         kind::Kind,
+        lag::CLOCK_TOLERANCE_MS,
         record::Record,
         settings::Settings,
-        state::{NodeAddresses, Store, Totals},
+        state::{MAX_OVERDUE_MS, NodeAddresses, Store, Totals},
         tier::{
             cache::{CacheStats, ValueCache},
             interrupt::catch_disk_errors,
@@ -168,7 +170,6 @@ pub mod acl {
 
 /// The change stream. The first group stores its settings, and a server copies them to every group with
 /// [`op::CONFIGURE_CHANGES`].
-#[doc(hidden)]
 pub mod changes {
     pub use crate::{
         spec::changes::{is_stream_name, stream_name},

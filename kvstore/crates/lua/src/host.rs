@@ -39,7 +39,6 @@ pub trait Host {
     }
 
     /// For testing the collector: whether to collect garbage at every opportunity. No result depends on it.
-    #[doc(hidden)]
     fn collects_eagerly(&self) -> bool {
         false
     }

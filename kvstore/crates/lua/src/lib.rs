@@ -22,6 +22,9 @@
 //! assert_eq!(reply, "$5\r\nGETk!\r\n");
 //! ```
 //!
+//! This crate is a part of `kvstore`, and exports what that needs. Only the items in this page's example, and the types
+//! that `kvstore`'s own API uses, are stable. Any release may change the others.
+//!
 //! Every replica executes the scripts in the log, so a script must have the same effects everywhere, and must
 //! not be able to hang a node, crash it or exhaust its memory. Both properties hold by construction:
 //!
@@ -78,8 +81,6 @@ mod table;
 mod thread;
 mod value;
 
-#[doc(hidden)]
-pub use self::number::parse_prefix as parse_number;
 pub use self::{
     budget::Limits,
     fault::Exhausted,
@@ -89,6 +90,7 @@ pub use self::{
     interpreter::{Interpreter, Invocation},
     library::REDIS_VERSION,
     memory::MemoryGate,
+    number::parse_prefix as parse_number,
     options::{Dialect, Version},
     script::Script,
 };

@@ -11,13 +11,16 @@ const IDS_PER_COMMAND: usize = 1_000;
 pub struct Extras {
     /// The IDs that are pending or idempotent, but whose entries were deleted or trimmed.
     pub dangling: BTreeSet<StreamId>,
+    /// One for each group that has such entries.
     pub released: Vec<Released>,
+    /// `None` stands for [`Producers::UNUSED`].
     pub producers: Option<Producers>,
 }
 
 /// The entries of a group that `XNACK` has released. The parts list them under a consumer with an empty name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Released {
+    /// The group's name.
     pub group: Vec<u8>,
     /// In the order of their release.
     pub ids: Vec<StreamId>,
@@ -28,21 +31,27 @@ pub struct Released {
 /// The limits of `XCFGSET`, and the messages that `XADD IDMP` recognizes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producers {
+    /// How long a message is remembered.
     pub seconds: u64,
+    /// The number of messages that are remembered per producer.
     pub max_messages: u64,
     /// Each producer's oldest first.
     pub messages: Vec<Message>,
 }
 
+/// An entry that `XADD IDMP` has added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
+    /// The producer's ID.
     pub producer: Vec<u8>,
     /// The idempotent ID.
     pub name: Vec<u8>,
+    /// The entry's ID.
     pub id: StreamId,
 }
 
 impl Extras {
+    /// The messages of all producers.
     pub fn messages(&self) -> impl Iterator<Item = &Message> {
         self.producers.iter().flat_map(|it| &it.messages)
     }
@@ -92,6 +101,7 @@ impl Released {
 }
 
 impl Producers {
+    /// Redis' default limits, and no message.
     pub const UNUSED: Self = Self { seconds: 100, max_messages: 100, messages: Vec::new() };
 
     fn commands<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = Words> + 'a {

@@ -10,6 +10,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! This crate is a part of `kvstore`, and exports what that needs. Only the items in this page's example, and the types
+//! that `kvstore`'s own API uses, are stable. Any release may change the others.
+//!
 //! An RDB file starts with a magic string and a version. Keys and their values follow, interleaved with
 //! opcodes that apply to the keys after them, such as the database number or an expiry time. The file ends
 //! with a checksum of everything before it.
@@ -21,24 +24,20 @@
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
 
 mod error;
-#[doc(hidden)]
 pub mod extras;
-#[doc(hidden)]
 pub mod functions;
-#[doc(hidden)]
 pub mod packed;
 mod packs;
 pub mod part;
 mod reader;
 mod snapshot;
 mod value;
-#[doc(hidden)]
 pub mod write;
 
 pub use self::{
     error::RdbError,
     packs::Dialect,
-    snapshot::{FUNCTION_LIBRARY, Key, Snapshot, read_dump, read_whole_dump},
+    snapshot::{FUNCTION_LIBRARY, Key, Snapshot, read_whole_dump},
     value::Value,
 };
 

@@ -4,7 +4,6 @@ use std::iter;
 
 /// The listpack encoding in `DUMP` and `RESTORE` payloads. All replicas of a group must use the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Dialect {
     /// The encoding that Redis uses.
     Redis,

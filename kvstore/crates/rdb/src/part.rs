@@ -95,7 +95,6 @@ const PART_BYTES: usize = 64 << 10;
 const FRAME_BYTES: usize = 16;
 
 /// An iterator over parts.
-#[doc(hidden)]
 pub type Parts<'a> = Box<dyn Iterator<Item = Part> + 'a>;
 
 /// Groups `elements` into parts of at most `PART_BYTES`.
@@ -118,7 +117,6 @@ fn chunked<'a, T: 'a>(
 
 impl Part {
     /// Subtracts `millis` from the expiry times of hash fields.
-    #[doc(hidden)]
     #[must_use]
     pub fn expiring_earlier(mut self, millis: i64) -> Self {
         if let Self::Fields(fields) = &mut self {
@@ -130,31 +128,26 @@ impl Part {
     }
 
     /// Splits a list into parts.
-    #[doc(hidden)]
     pub fn of_elements<'a>(elements: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {
         chunked(elements, Vec::len, Self::Elements)
     }
 
     /// Splits a set into parts.
-    #[doc(hidden)]
     pub fn of_members<'a>(members: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {
         chunked(members, Vec::len, Self::Members)
     }
 
     /// Splits a sorted set into parts.
-    #[doc(hidden)]
     pub fn of_scores<'a>(scores: impl Iterator<Item = (Vec<u8>, f64)> + 'a) -> Parts<'a> {
         chunked(scores, |(member, _)| member.len(), Self::Scores)
     }
 
     /// Splits a hash into parts.
-    #[doc(hidden)]
     pub fn of_fields<'a>(fields: impl Iterator<Item = Field> + 'a) -> Parts<'a> {
         chunked(fields, |field| field.name.len() + field.value.len(), Self::Fields)
     }
 
     /// Splits this part into parts that each fit in one command. Stream parts are not split.
-    #[doc(hidden)]
     pub fn split(self) -> Parts<'static> {
         match self {
             Self::Elements(elements) => Self::of_elements(elements.into_iter()),
@@ -166,7 +159,6 @@ impl Part {
     }
 
     /// The approximate size of this part's [commands](Self::commands), in bytes.
-    #[doc(hidden)]
     pub fn bytes(&self, key: &[u8]) -> usize {
         let word = |word: &Vec<u8>| word.len() + FRAME_BYTES;
         let field =
@@ -275,7 +267,6 @@ pub fn encode<'a>(parts: impl IntoIterator<Item = &'a Part>, key: &[u8], out: &m
 }
 
 /// Like [`encode`], for any commands.
-#[doc(hidden)]
 pub fn encode_commands(commands: impl IntoIterator<Item = Words>, out: &mut BytesMut) -> usize {
     let write = |words: Words| command(out, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
     commands.into_iter().map(write).count()

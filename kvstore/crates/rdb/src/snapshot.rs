@@ -46,7 +46,6 @@ pub struct Snapshot<R> {
 
 impl<R: Read> Snapshot<R> {
     /// Creates a reader for a bare value, without an RDB header.
-    #[doc(hidden)]
     pub fn within(from: R, dialect: Dialect) -> Self {
         Self {
             reader: Reader::new(from, dialect),
@@ -64,20 +63,17 @@ impl<R: Read> Snapshot<R> {
 
     /// Limits the length of a decompressed string and the total memory use, since a small input can expand to
     /// a very large value.
-    #[doc(hidden)]
     pub fn limit(&mut self, max_string_bytes: usize, memory_budget: usize) {
         self.reader.max_string_bytes = max_string_bytes as u64;
         self.reader.memory_budget = memory_budget;
     }
 
     /// Selects the value types of Redis or Valkey, by the format version at the end of a `DUMP` payload.
-    #[doc(hidden)]
     pub const fn set_dump_version(&mut self, version: u16) {
         self.is_valkey = version >= FIRST_VALKEY_VERSION;
     }
 
     /// The remaining memory budget, in bytes.
-    #[doc(hidden)]
     pub const fn memory_budget(&self) -> usize {
         self.reader.memory_budget
     }
@@ -135,7 +131,7 @@ impl<R: Read> Snapshot<R> {
         Ok(self.whole_key()?.map(|(key, _)| key))
     }
 
-    #[doc(hidden)]
+    /// Like [`key`](Self::key), with the rest of a stream's state.
     pub fn whole_key(&mut self) -> Result<Option<(Key, Extras)>> {
         let mut deadline = None;
         while !self.is_at_end {
@@ -197,12 +193,11 @@ impl<R: Read> Snapshot<R> {
     }
 
     /// Reads a value of the RDB type `kind`.
-    #[doc(hidden)]
     pub fn value(&mut self, kind: u8) -> Result<Value> {
         read_value(&mut self.reader, kind, self.is_valkey, None)
     }
 
-    #[doc(hidden)]
+    /// Like [`value`](Self::value), with the rest of a stream's state.
     pub fn whole_value(&mut self, kind: u8) -> Result<(Value, Extras)> {
         let mut extras = Extras::default();
         Ok((read_value(&mut self.reader, kind, self.is_valkey, Some(&mut extras))?, extras))
@@ -226,11 +221,6 @@ pub const FUNCTION_LIBRARY: &str = "function library";
 const KEY_METADATA: &str = "modules' metadata on keys";
 
 /// Decodes the reply to `DUMP`: a type, a value, the RDB version and a checksum.
-pub fn read_dump(payload: &[u8]) -> Result<Value> {
-    read_whole_dump(payload).map(|(value, _)| value)
-}
-
-#[doc(hidden)]
 pub fn read_whole_dump(payload: &[u8]) -> Result<(Value, Extras)> {
     let truncated = || RdbError::Cut { at: payload.len() as u64 };
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(truncated)?;

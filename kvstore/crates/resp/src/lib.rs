@@ -13,6 +13,9 @@
 //! # Ok::<(), kvstore_resp::ProtocolError>(())
 //! ```
 //!
+//! This crate is a part of `kvstore`, and exports what that needs. Only the items in this page's example, and the types
+//! that `kvstore`'s own API uses, are stable. Any release may change the others.
+//!
 //! [`parse`] parses client requests. [`mod@write`] encodes replies, always as RESP3, and translates them for
 //! RESP2 connections. [`value`] parses replies for the `kvstore` client.
 

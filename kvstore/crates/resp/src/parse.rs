@@ -22,7 +22,6 @@ pub struct Limits {
 
 impl Limits {
     /// Effectively no limits, for commands that are already in memory, such as those in a backup.
-    #[doc(hidden)]
     pub const NONE: Self = Self { max_args: 1 << 30, max_command_bytes: 1 << 30, max_inline_bytes: 1 << 30 };
 }
 

@@ -57,7 +57,6 @@ impl Value {
 }
 
 /// The length in bytes of the first reply in `buffer`, or `None` if it is incomplete or malformed.
-#[doc(hidden)]
 pub fn first_bytes(buffer: &[u8]) -> Option<usize> {
     let mut position = 0;
     read(buffer, &mut position, 0).ok()??;

@@ -16,10 +16,7 @@ use paxos::{
     storage::Owner,
 };
 use paxos_backends::{Backend, Memory};
-use paxos_server::{
-    internal::{Answer, CONNECT_TIMEOUT, Listener},
-    platform,
-};
+use paxos_server::internal::{self, Answer, CONNECT_TIMEOUT, Listener};
 use paxos_transports::tcp::{Introduction, Security, TcpConfig};
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -48,7 +45,7 @@ impl Process {
     }
 }
 
-impl platform::Platform for Process {
+impl internal::Platform for Process {
     fn wall_clock(&self) -> SystemTime {
         UNIX_EPOCH + self.machine.unix_time()
     }

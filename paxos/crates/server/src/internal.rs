@@ -34,7 +34,7 @@ pub use crate::{
     },
     terminal::{
         NewFile, Output, Signals, Table, block_on, errors, open_input, print, print_bytes, print_json,
-        refuse_compressed, report_panics, unless_interrupted, utc, with_progress, wrap,
+        refuse_compressed, unless_interrupted, utc, with_progress, wrap,
     },
 };
 use crate::{

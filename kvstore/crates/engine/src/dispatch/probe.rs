@@ -50,7 +50,6 @@ pub struct Wait {
 
 impl Wait {
     /// The argument of `CLAIM` in a call of `XREADGROUP`. Such a call can become ready without a write.
-    #[doc(hidden)]
     pub fn min_idle(args: Args<'_>) -> Option<&[u8]> {
         stream_option(args, "CLAIM")
     }

@@ -1,6 +1,6 @@
 //! A private, unreplicated dataset on which `kvstore import` replays an append-only file.
 
-use std::{io, iter};
+use std::io;
 
 use bytes::BytesMut;
 use kvstore_rdb::{Key, Value, extras::Extras};
@@ -45,7 +45,7 @@ impl Replay {
         self.load_whole(database, key.clone(), &Extras::default())
     }
 
-    #[doc(hidden)]
+    /// Like [`load`](Self::load), with the rest of a stream's state.
     pub fn load_whole(&mut self, database: u8, key: Key, extras: &Extras) -> Result<(), CommandError> {
         let mut ctx = next_context(&mut self.store, database, self.now);
         reporting_disk_errors(|| {
@@ -96,13 +96,7 @@ impl Replay {
         self.store.records().map(|(database, record)| key_of(database, record))
     }
 
-    /// Like [`keys`](Self::keys), with an error for a value on disk that cannot be read.
-    pub fn try_keys(&self) -> impl Iterator<Item = io::Result<Key>> {
-        let mut keys = self.keys();
-        iter::from_fn(move || catch_disk_errors(|| keys.next()).transpose())
-    }
-
-    #[doc(hidden)]
+    /// Like [`keys`](Self::keys), with the rest of each stream's state. Fails for a value on disk that cannot be read.
     pub fn whole_keys(&self) -> impl Iterator<Item = io::Result<(Key, Extras)>> {
         self.store
             .records()

@@ -168,7 +168,6 @@ impl Machine {
     }
 
     /// Runs `read` on the state as a query with this timestamp sees it.
-    #[doc(hidden)]
     pub fn read_at<T>(&self, timestamp: Option<u64>, read: impl FnOnce(&Self) -> T) -> T {
         match timestamp.and_then(|time| self.store.without_overdue_keys(self.store.before_step(time))) {
             Some(store) => read(&Self::with_store(store, self.applied)),

@@ -187,7 +187,6 @@ pub fn header(bytes: &[u8]) -> Header {
 }
 
 /// Overwrites the timestamp of a command. Returns false if it has none.
-#[doc(hidden)]
 pub fn replace_time(command: &mut [u8], time: u64) -> bool {
     match command {
         [FORMAT_WITH_HEADER, flags, rest @ ..] if *flags & HAS_TIME != 0 => {
@@ -198,7 +197,6 @@ pub fn replace_time(command: &mut [u8], time: u64) -> bool {
 }
 
 /// A copy of a command with this timestamp, after `front_bytes` zeros. `None` if it is malformed.
-#[doc(hidden)]
 pub fn with_time(command: &[u8], front_bytes: usize, time: u64) -> Option<BytesMut> {
     let (header, code, operands) = decode_with_header(command).ok()?;
     Some(encoded_with(Header { time: Some(time), ..header }, front_bytes, code, operands))

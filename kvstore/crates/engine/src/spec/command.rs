@@ -36,7 +36,7 @@ impl Command {
 
     /// Whether it reads keys that its arguments do not name, as `SORT` does for patterns after `BY` and
     /// `GET`.
-    pub fn reads_by_pattern<'a>(&self, arguments: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
+    pub(crate) fn reads_by_pattern<'a>(&self, arguments: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
         let is_pattern = |(option, argument): (&[u8], &[u8])| {
             (is(option, "BY") || is(option, "GET")) && argument.contains(&b'*')
         };
@@ -46,11 +46,6 @@ impl Command {
     /// The names of its flags.
     pub fn flags(&self) -> Vec<&'static str> {
         self.flags.names().collect()
-    }
-
-    /// The command's group in Redis' documentation.
-    pub const fn documentation_group(&self) -> &'static str {
-        self.group
     }
 }
 

@@ -62,7 +62,7 @@ fn has_brace(key: &[u8]) -> bool {
 }
 
 /// The hash slot of all keys that start with `prefix`, if it contains a hash tag.
-pub fn tagged_slot(prefix: &[u8]) -> Option<u16> {
+pub(crate) fn tagged_slot(prefix: &[u8]) -> Option<u16> {
     tag(prefix).map(|tag| crc16(tag) % HASH_SLOTS)
 }
 

@@ -51,7 +51,6 @@ impl Cursor {
     }
 
     /// Interprets a cursor that was [parsed](Self::parse) from a client's command.
-    #[doc(hidden)]
     #[must_use]
     pub const fn expanded(self, version: ClusterVersion) -> Self {
         let number = position_of(self.number(), version);
@@ -59,7 +58,6 @@ impl Cursor {
     }
 
     /// The cursor as clients see it.
-    #[doc(hidden)]
     pub const fn shortened(self, version: ClusterVersion) -> u64 {
         cursor_at(self.number(), version)
     }

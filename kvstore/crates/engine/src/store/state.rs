@@ -65,14 +65,10 @@ pub struct Totals {
 /// reading, and has no expiry index.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
-    // The public fields and their names are part of the API of release 0.2.0.
     /// Database 0. Its clock and revision are copied to every other database.
-    #[doc(hidden)]
-    pub space: Keyspace,
-    #[doc(hidden)]
-    pub nodes: BTreeMap<u64, NodeAddresses>,
-    #[doc(hidden)]
-    pub level: ClusterVersion,
+    pub(crate) space: Keyspace,
+    pub(crate) nodes: BTreeMap<u64, NodeAddresses>,
+    pub(crate) level: ClusterVersion,
     /// The other databases, which are created by their first write.
     others: BTreeMap<u8, Keyspace>,
     pub(crate) users: Users,
@@ -173,7 +169,6 @@ impl Store {
 
     /// Exchanges all keys with `other`, and the lag to which their expiry times belong. Keys are valid only in a store of their own group and
     /// cluster version, whose clock and revision are at least those of the store that they came from.
-    #[doc(hidden)]
     pub fn swap_keys(&mut self, other: &mut Self) {
         mem::swap(&mut self.space, &mut other.space);
         mem::swap(&mut self.others, &mut other.others);
@@ -185,7 +180,6 @@ impl Store {
     }
 
     /// Continues at a later revision.
-    #[doc(hidden)]
     pub fn skip_to_revision(&mut self, revision: u64) {
         self.set_clock_and_revision(self.clock(), revision.max(self.revision()));
     }
@@ -237,13 +231,11 @@ impl Store {
 
     /// How many milliseconds the clock is ahead of the date. Stored expiry times are on the clock, and those in commands and
     /// replies are dates.
-    #[doc(hidden)]
     pub const fn clock_lead(&self) -> u64 {
         self.clock_lead
     }
 
     /// Like [`clock_lead`](Self::clock_lead), but negative if the clock is behind the date.
-    #[doc(hidden)]
     pub fn clock_offset(&self) -> i64 {
         let signed = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
         signed(self.clock_lead) - self.lag.map_or(0, |lag| signed(lag.millis))
@@ -256,7 +248,6 @@ impl Store {
     }
 
     /// How much later than their stored times a record and its fields will expire, once the clock has stepped to the date.
-    #[doc(hidden)]
     pub fn postponement(&self) -> impl Fn(&Record) -> u64 + use<> {
         let lag = self.lag;
         move |record| lag.filter(|lag| lag.spares(record)).map_or(0, |lag| lag.millis)

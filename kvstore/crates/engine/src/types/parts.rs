@@ -106,7 +106,6 @@ fn pending_parts(record: &Record, name: Vec<u8>, group: Group) -> impl Iterator<
 }
 
 /// The state of a stream that [`parts`] cannot express.
-#[doc(hidden)]
 pub fn extras(record: &Record) -> Extras {
     let mut extras = Extras::default();
     if record.kind() != Kind::Stream {

@@ -88,7 +88,7 @@ pub(super) fn check(mut own: impl CommandLine, flags: &ArgMatches, has_id: bool)
 
 fn check_node(definition: &Definition<()>, config: &Config, has_id: bool) -> Result<()> {
     let mut warnings = definition.check_settings(config)?;
-    warnings.extend(config.certificates.iter().flat_map(Certificates::alarms));
+    warnings.extend(config.certificates.iter().flat_map(|it| it.alarms().into_values()));
     warnings.iter().for_each(|warning| eprint_line!("note: {warning}"));
     // `serve` raises an alarm instead, because a single node works with such a certificate.
     if let Some(defect) = config.certificates.as_ref().and_then(Certificates::defect) {

@@ -49,7 +49,7 @@ pub(crate) fn readyz(program: Program, report: &Report, is_verbose: bool) -> (St
         let diagnosis = Diagnosis::of(program, report);
         let obstacles =
             diagnosis.alarms_of(AlarmKind::NotReady).map(|alarm| sentences::write(program, alarm));
-        let mut public = Report { alarms: obstacles.collect(), ..clone() };
+        let mut public = Report { alarms: obstacles.collect(), ..report.clone() };
         let alarms = report.alarms.len().saturating_sub(public.alarms.len());
         for group in public.groups.iter_mut().filter(|group| group.halted) {
             group.out_of_sync = Some(format!("it has halted: {SEE_STATUS}"));

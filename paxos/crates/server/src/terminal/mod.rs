@@ -14,6 +14,7 @@ mod signals;
 pub(crate) use self::{
     input::open_sized_input,
     new_file::{is_standard_output, scratch_directory},
+    output::report_panics,
     print::{
         eprint_line, finish, has_failed, or_dash, print_line, progress_bar, reader_is_gone, stop_blocking,
         utc_millis,
@@ -24,7 +25,7 @@ pub(crate) use self::{
 pub use self::{
     input::{open_input, refuse_compressed},
     new_file::NewFile,
-    output::{Output, errors, report_panics},
+    output::{Output, errors},
     print::{Table, print, print_bytes, print_json, utc, with_progress, wrap},
     runtime::block_on,
     signals::{Signals, unless_interrupted},

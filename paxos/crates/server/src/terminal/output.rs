@@ -53,7 +53,7 @@ pub fn errors() -> &'static Output {
 }
 
 /// Installs a panic hook that writes to standard error without blocking.
-pub fn report_panics(program: &'static str) {
+pub(crate) fn report_panics(program: &'static str) {
     std::panic::set_hook(Box::new(move |panic| {
         let mut line = String::new();
         let _ = SystemTime.format_time(&mut Writer::new(&mut line));

@@ -148,13 +148,11 @@ impl ValueCache {
 
     /// A cache that starts no threads, for deterministic simulations. Call [`maintain`](Self::maintain)
     /// regularly.
-    #[doc(hidden)]
     pub fn without_threads(blobs: Arc<dyn BlobStore>, capacity: u64) -> Self {
         Self(Arc::new(Owner { cache: Cache::new(blobs, capacity), thread: None }))
     }
 
     /// Does one step of the background thread's work. Returns whether there may be more.
-    #[doc(hidden)]
     pub fn maintain(&self) -> io::Result<bool> {
         self.inner().maintain()
     }
