@@ -4,4 +4,6 @@
 pub use crate::engines::{omnipaxos, openraft};
 #[cfg(feature = "kv")]
 pub use crate::kv::*;
-pub use crate::{cluster::counter::Counter, lockstep::Lockstep, services::*, shapes::*};
+pub use crate::{
+    cluster::counter::Counter, directories::Directories, lockstep::Lockstep, services::*, shapes::*,
+};

@@ -18,7 +18,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::Directories;
+use crate::directories::Directories;
 
 /// The environment variable that makes the executable run as a server.
 const AS_SERVER: &str = "PAXOS_BENCH_SERVER";

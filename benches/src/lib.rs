@@ -50,15 +50,11 @@
 //!
 //! `cargo test --benches` executes every step once, on tiny logs.
 
-use std::{
-    env,
-    path::{Path, PathBuf},
-};
-
 #[cfg(feature = "blobs")]
 pub mod blobs;
 pub mod cluster;
 pub mod costs;
+mod directories;
 #[cfg(feature = "engines")]
 mod engines;
 mod harness;
@@ -77,23 +73,3 @@ pub mod state;
 pub mod storage;
 mod table;
 mod whole_nodes;
-
-/// Temporary directories for stores, which are deleted when this value is dropped.
-#[derive(Debug, Default)]
-pub struct Directories(Vec<tempfile::TempDir>);
-
-impl Directories {
-    /// Creates a directory in `PAXOS_BENCH_DIR` if it is set, and otherwise in the temporary directory.
-    ///
-    /// # Panics
-    ///
-    /// If the directory cannot be created.
-    pub fn create(&mut self) -> &Path {
-        self.0.push(tempfile::tempdir_in(Self::parent()).expect("a temporary directory"));
-        self.0.last().map_or(Path::new("."), tempfile::TempDir::path)
-    }
-
-    fn parent() -> PathBuf {
-        env::var_os("PAXOS_BENCH_DIR").map_or_else(env::temp_dir, PathBuf::from)
-    }
-}

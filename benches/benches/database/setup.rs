@@ -14,7 +14,7 @@ use paxos::{
     typed::{decode_reply, encode_command, encode_query},
 };
 use paxos_backends::sql::Outcome;
-use paxos_benches::Directories;
+use paxos_benches::internal::Directories;
 use paxos_transports::client::{Client, ClientConfig};
 use rusqlite::Connection;
 use tokio::task::JoinSet;

@@ -24,7 +24,7 @@ use paxos::plugins::Plugins;
 
 use self::workload::{BLOB_BYTES, Costs};
 use crate::{
-    Directories,
+    directories::Directories,
     table::{Table, duration, number},
 };
 

@@ -19,7 +19,7 @@ use super::{
     wire::Link,
 };
 use crate::{
-    Directories,
+    directories::Directories,
     harness::{FILLER_BYTES, FILLER_ENTRIES, Inspection, Plan, Subject, Until, Workload, inspect, payload},
     opener::Opener,
 };
@@ -56,7 +56,7 @@ impl LoadedCluster {
         let opener = Opener::from(backend);
         let mut directories = Directories::default();
         let mut logs = Vec::new();
-        let cluster = Cluster::start_on(&config, link, workload.groups, |owner| {
+        let cluster = Cluster::start(&config, link, workload.groups, |owner| {
             let log = directories.create().to_owned();
             let storage = opener.open(&log, owner);
             logs.push(log);

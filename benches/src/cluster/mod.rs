@@ -34,12 +34,4 @@ mod load;
 mod nodes;
 mod wire;
 
-pub use self::{
-    comparison::Comparison,
-    nodes::{COMMAND_BYTES, Cluster},
-    wire::Wire,
-};
-
-/// Numbers of concurrent clients for [`Cluster::write`]. Each client waits for a reply before sending its
-/// next command.
-pub const CLIENTS: [u64; 3] = [1, 64, 256];
+pub use self::comparison::Comparison;

@@ -7,7 +7,7 @@ use paxos_transports::{Network, Tcp, TcpConfig};
 
 /// A built-in transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wire {
+pub(super) enum Wire {
     /// In-memory queues.
     InProcess,
     /// TCP over loopback.

@@ -23,7 +23,9 @@ use openraft::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{cluster::COMMAND_BYTES, services::load};
+use crate::services::load;
+
+const COMMAND_BYTES: usize = 256;
 
 openraft::declare_raft_types!(
     /// The type configuration: commands are strings, and replies are empty.

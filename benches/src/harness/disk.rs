@@ -12,7 +12,7 @@ use super::{
     plan::Plan,
     subject::{Subject, Until, Workload, payload},
 };
-use crate::Directories;
+use crate::directories::Directories;
 
 pub(super) const NAME: &str = "disk (reference)";
 const FILE_BYTES: u64 = 64 << 20;

@@ -10,7 +10,7 @@ use super::{
     figures::{COLUMNS, Column, Section},
     plan::Plan,
 };
-use crate::{Directories, table::Table};
+use crate::{directories::Directories, table::Table};
 
 /// Prints the table with its legend and warnings, and writes the chart.
 pub(super) fn publish(title: &str, plan: Plan, sections: &[Section]) {

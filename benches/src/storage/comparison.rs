@@ -5,7 +5,7 @@ use std::path::Path;
 use paxos::{Storage, StorageError, plugins::Plugins, storage::Owner};
 use paxos_backends::Backend;
 
-use super::{log::Log, writer::GROUPS};
+use super::log::Log;
 use crate::{
     harness::{self, Candidate, Workload},
     opener::Opener,
@@ -15,9 +15,9 @@ const WORKLOADS: [Workload; 6] = [
     workload("256 B, 1 group", 256, 1),
     workload("3.3 KB, 1 group", 3_300, 1),
     workload("256 KiB, 1 group", 256 << 10, 1),
-    workload("256 B, 16 groups", 256, GROUPS),
-    workload("3.3 KB, 16 groups", 3_300, GROUPS),
-    workload("256 KiB, 16 groups", 256 << 10, GROUPS),
+    workload("256 B, 16 groups", 256, 16),
+    workload("3.3 KB, 16 groups", 3_300, 16),
+    workload("256 KiB, 16 groups", 256 << 10, 16),
 ];
 
 const fn workload(name: &'static str, entry_bytes: u64, groups: u64) -> Workload {

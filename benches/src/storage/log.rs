@@ -13,7 +13,7 @@ use paxos::{
 use tokio::runtime::Runtime;
 
 use crate::{
-    Directories,
+    directories::Directories,
     harness::{
         FILLER_BYTES, FILLER_ENTRIES, Inspection, Plan, Subject, Until, Workload, inspect, payload, runtime,
         wait_until_idle,

@@ -23,9 +23,5 @@
 
 mod comparison;
 mod log;
-mod writer;
 
-pub use self::{
-    comparison::Comparison,
-    writer::{GROUPS, PAYLOAD_BYTES, Writer},
-};
+pub use self::comparison::Comparison;
