@@ -3,6 +3,9 @@
 //! The archives in `tests/fixtures/` are data directories of nodes that ran those releases and were stopped
 //! with `kill -9`.
 
+#[cfg(all(feature = "wal", feature = "archive"))]
+mod clusters;
+mod directories;
 mod types;
 
 use std::{collections::BTreeMap, path::Path, process::Command, time::Duration};
@@ -79,16 +82,23 @@ async fn contents(group: &Group) -> Contents {
     found
 }
 
-/// Opens the archived data directory twice, and returns its contents and digest.
-fn opened(archive: &str, backend: Backend) -> (Contents, String) {
+/// Unpacks `fixtures/NAME.tar.xz`, or only these `folders` of it.
+fn unpack(name: &str, folders: &[&str]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(archive);
-    let unpacked = Command::new("tar").arg("-C").arg(directory.path()).arg("-xJf").arg(&archive).status();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.tar.xz"));
+    let unpacked =
+        Command::new("tar").arg("-C").arg(directory.path()).arg("-xJf").arg(&archive).args(folders).status();
     assert!(
         unpacked.is_ok_and(|status| status.success()),
         "tar and xz are needed to unpack {}",
         archive.display()
     );
+    directory
+}
+
+/// Opens the archived data directory twice, and returns its contents and digest.
+fn opened(archive: &str, backend: Backend) -> (Contents, String) {
+    let directory = unpack(archive, &[]);
     let data = directory.path().join("data");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let found: Vec<_> = (0..2).map(|_| runtime.block_on(open(&data, backend))).collect();
@@ -121,13 +131,13 @@ async fn open(data: &Path, backend: Backend) -> (Contents, String) {
 }
 
 fn assert_opens_intact(backend: Backend, digest: &str) {
-    let (found, found_digest) = opened(&format!("bf358fe-{backend}.tar.xz"), backend);
+    let (found, found_digest) = opened(&format!("bf358fe-{backend}"), backend);
     let expected = expected();
     for (key, contents) in &expected {
         assert_eq!(found.get(key), Some(contents), "{}", key.escape_ascii());
     }
     assert_eq!(found.len(), expected.len());
-    assert_eq!(found_digest, digest, "replicas would disagree during a rolling upgrade");
+    assert_eq!(found_digest, digest, "the log replays to another state");
 }
 
 #[cfg(feature = "wal")]
@@ -153,7 +163,7 @@ fn sqlite_data_of_the_first_release_opens_intact() {
 #[cfg(feature = "wal")]
 #[test]
 fn every_operation_of_the_first_release_replays_with_the_same_result() {
-    let (found, digest) = opened("bf358fe-operations.tar.xz", Backend::Wal);
+    let (found, digest) = opened("bf358fe-operations", Backend::Wal);
     let found: Vec<(String, String, i64)> = found
         .into_iter()
         .map(|(key, (value, revision))| {

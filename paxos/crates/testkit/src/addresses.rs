@@ -11,6 +11,8 @@ use std::{
 /// Below the ephemeral range, in which an outgoing connection could take a node's port while the node is down.
 const PORTS: Range<u16> = 10_000..32_000;
 const BLOCK_PORTS: u16 = 220;
+/// The block that has the addresses of the stored clusters of earlier releases.
+const RECORDED: Range<u16> = 17_480..17_700;
 
 /// The loopback address of this test process. Under cargo-nextest, that is one address per test.
 pub const HOST: Host = Host;
@@ -54,15 +56,20 @@ pub fn free_port_block() -> Range<u16> {
     // The offset keeps a test from reusing the block of the one that has just ended.
     let count = blocks.len();
     let offset = process::id() as usize % blocks.len();
-    blocks.cycle().skip(offset).take(count).find(reserve).expect("a block of ports is free")
+    let mut blocks = blocks.cycle().skip(offset).take(count).filter(|block| *block != RECORDED);
+    let (lock, block) =
+        blocks.find_map(|block| Some((reserve(&block)?, block))).expect("a block of ports is free");
+    mem::forget(lock);
+    block
+}
+
+/// Reserves the ports from 17,480 to 17,699 until the result is dropped, for nodes whose stored data names their addresses.
+pub fn reserve_recorded_ports() -> UdpSocket {
+    crate::eventually("the recorded ports are free", || reserve(&RECORDED).ok_or(RECORDED))
 }
 
 /// A UDP socket on a block's first port is the lock between processes, and leaves the TCP ports free.
-fn reserve(block: &Range<u16>) -> bool {
-    let Ok(lock) = UdpSocket::bind((Ipv4Addr::LOCALHOST, block.start)) else { return false };
-    let is_free = block.clone().all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok());
-    if is_free {
-        mem::forget(lock);
-    }
-    is_free
+fn reserve(block: &Range<u16>) -> Option<UdpSocket> {
+    let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, block.start)).ok()?;
+    block.clone().all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()).then_some(lock)
 }

@@ -18,7 +18,7 @@ pub mod search;
 mod tools;
 mod wait;
 
-pub use addresses::{HOST, Host, free_port_block, free_ports};
+pub use addresses::{HOST, Host, free_port_block, free_ports, reserve_recorded_ports};
 pub use examples::example;
 pub use machine_clocks::MachineClocks;
 pub use process::{is_alive, signal, wait_for_end, with_timeout};
