@@ -1,4 +1,4 @@
-//! The service of `sqlite-versions`, which compiles with every release since 0.2.2. Versions of SQLite disagree on its rows,
+//! The service of `sqlite-versions`, which compiles with the last release too. Versions of SQLite disagree on its rows,
 //! and on the entries of its index.
 
 use axum::{Json, Router, extract::Path, routing::get};

@@ -36,7 +36,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The upgrade tests build earlier releases from their commits.
+          # The upgrade tests build the last release from its commit.
           fetch-depth: 0
           persist-credentials: false
       - name: Let root use the runner's checkout

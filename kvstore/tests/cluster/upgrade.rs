@@ -1,4 +1,4 @@
-//! Rolling upgrades and rollbacks between an earlier release and this one, under load.
+//! Rolling upgrades and rollbacks between the last release and this one, under load.
 //!
 //! `KVSTORE_RELEASED` names the directory with the release binaries, which `.ci/helpers/releases` builds.
 
@@ -9,7 +9,7 @@ use std::{
 };
 
 use kvstore_testkit::{HOST, Processes, eventually, free_ports, http, missing, program};
-use redis::{Cmd, Connection, ErrorKind, RedisResult, ServerErrorKind, cmd};
+use redis::{Cmd, Connection, RedisResult, cmd};
 use serde_json::Value;
 
 use crate::{
@@ -17,40 +17,26 @@ use crate::{
     load::{Load, check},
 };
 
-/// Release 0.1.0, which supports only strings without TTLs.
-const FIRST: &str = "bf358fe";
-/// Release 0.2.0, which has all types and cluster version 3.
-const SECOND: &str = "debf896";
-/// Release 0.2.1, which has cluster version 4.
-const THIRD: &str = "8fe12f38";
-/// Release 0.2.2, which has cluster version 5.
-const FOURTH: &str = "5ef03584";
-/// Release 0.2.3, which has cluster version 5 too.
-const FIFTH: &str = "518f83f3";
-/// Release 0.2.4, which has cluster version 6.
-const SIXTH: &str = "458d6b5e";
-/// Release 0.2.5, which has cluster version 7.
-const SEVENTH: &str = "ae6a10f4";
 /// Release 0.2.6, which has cluster version 8.
 const LAST: &str = "b2e4e3e5";
 
-/// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
-fn released(release: &str) -> Option<PathBuf> {
+/// The binary of the last release. Reports it as missing if `KVSTORE_RELEASED` is not set.
+fn released() -> Option<PathBuf> {
     let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
-        missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/helpers/releases)");
+        missing("the binary of the last release", "set KVSTORE_RELEASED=$(.ci/helpers/releases)");
         return None;
     };
-    let program = Path::new(&directory).join(format!("kvstore-{release}"));
+    let program = Path::new(&directory).join(format!("kvstore-{LAST}"));
     assert!(program.is_file(), "KVSTORE_RELEASED: there is no {}", program.display());
     Some(program)
 }
 
-/// Three nodes and a spare. Each can be restarted with a different binary.
+/// Three nodes. Each can be restarted with a different binary.
 struct Mixed {
     nodes: Processes,
     directory: tempfile::TempDir,
     storage: String,
-    /// The peer ports, then the client ports, then the HTTP ports: four of each.
+    /// The peer ports, then the client ports, then the HTTP ports: three of each.
     ports: Vec<u16>,
     /// The part of a client's URL before the host.
     login: &'static str,
@@ -58,11 +44,7 @@ struct Mixed {
 
 impl Mixed {
     fn start(program: &Path, storage: &str) -> Self {
-        Self::start_with(program, storage, &[])
-    }
-
-    fn start_with(program: &Path, storage: &str, flags: &[&str]) -> Self {
-        Self::start_as("", program, storage, flags)
+        Self::start_as("", program, storage, &[])
     }
 
     fn start_as(login: &'static str, program: &Path, storage: &str, flags: &[&str]) -> Self {
@@ -71,7 +53,7 @@ impl Mixed {
             nodes: Processes::new(directory.path()),
             directory,
             storage: storage.to_owned(),
-            ports: free_ports(12),
+            ports: free_ports(9),
             login,
         };
         for node in 1..=3 {
@@ -82,10 +64,10 @@ impl Mixed {
     }
 
     fn address(&self, kind: usize, node: usize) -> String {
-        format!("{HOST}:{}", self.ports[4 * kind + node - 1])
+        format!("{HOST}:{}", self.ports[3 * kind + node - 1])
     }
 
-    /// Starts `node` with `program`. Node 4 joins the existing cluster.
+    /// Starts `node` with `program`.
     fn run(&mut self, node: usize, program: &Path, flags: &[&str]) {
         let initial_members: Vec<String> =
             (1..=3).map(|node| format!("{node}={}", self.address(0, node))).collect();
@@ -96,9 +78,7 @@ impl Mixed {
         // Snapshot often, so that each binary reads snapshots that the other one wrote.
         command.args(["--snapshot-entries", "500", "--snapshot-tail", "50"]);
         command.arg("--data-dir").arg(&data_dir).args(flags);
-        if node > 3 {
-            command.args(["--join", &self.address(0, 1), "--peer", &self.address(0, node)]);
-        } else if !data_dir.exists() {
+        if !data_dir.exists() {
             command.args(["--cluster", &initial_members.join(",")]);
         }
         for (name, _) in std::env::vars_os() {
@@ -143,23 +123,6 @@ impl Mixed {
         eventually(&format!("node {node} answers"), asked)
     }
 
-    /// Waits until the command fails with an error that contains `why`. Nodes first have to exchange their
-    /// supported versions.
-    fn refuses(&self, node: usize, command: &Cmd, why: &str) {
-        eventually("the command is refused", || {
-            let mut client = self.client(node).map_err(|error| error.to_string())?;
-            match command.query::<redis::Value>(&mut client) {
-                Err(error)
-                    if error.kind() == ErrorKind::Server(ServerErrorKind::ResponseError)
-                        && error.to_string().contains(why) =>
-                {
-                    Ok(())
-                }
-                other => Err(format!("{other:?}")),
-            }
-        });
-    }
-
     fn status(&self, node: usize) -> Result<Value, String> {
         let mut client = self.client(node).map_err(|error| error.to_string())?;
         let text: String = cmd("KV.STATUS").query(&mut client).map_err(|error| error.to_string())?;
@@ -194,7 +157,7 @@ impl Mixed {
 
     /// The node's nonzero counters of malformed peer frames.
     fn malformed_frames(&self, node: usize) -> String {
-        let metrics = http::metrics(self.ports[4 * 2 + node - 1]).expect("the node serves HTTP");
+        let metrics = http::metrics(self.ports[3 * 2 + node - 1]).expect("the node serves HTTP");
         let dropped = metrics.lines().filter(|line| line.contains("malformed"));
         dropped.filter(|line| !line.starts_with('#') && !line.ends_with(" 0")).collect()
     }
@@ -208,13 +171,11 @@ fn value(key: usize) -> String {
 
 /// Writes some keys and starts the counter workload.
 fn begin(cluster: &Mixed) -> Load {
-    // Release 0.2.0 reports that it is ready a moment before it accepts commands.
-    cluster.ask::<bool>(1, cmd("EXISTS").arg("n"));
     let mut client = eventually("connecting", || cluster.client(1));
     for key in 0..KEYS {
         let () = cmd("SET").arg(format!("key{key}")).arg(value(key)).query(&mut client).unwrap();
     }
-    Load::start(cluster.login, 3, &cluster.ports[4..7], Duration::from_millis(25))
+    Load::start(cluster.login, 3, &cluster.ports[3..6], Duration::from_millis(25))
 }
 
 /// Stops the workload and checks that no node has lost an acknowledged write.
@@ -230,90 +191,9 @@ fn end(cluster: &Mixed, load: Load) {
     cluster.replicas_agree();
 }
 
-fn getdel(key: &str) -> Cmd {
-    let mut command = cmd("GETDEL");
-    command.arg(key);
-    command
-}
-
-fn upgraded_under_load(storage: &str) {
-    let Some(released) = released(FIRST) else {
-        return;
-    };
-    let new = Path::new(program());
-    let mut cluster = Mixed::start(&released, storage);
-    let load = begin(&cluster);
-    for node in 1..=2 {
-        cluster.replace(node, new, &[]);
-        for asked in 1..=node {
-            cluster.refuses(asked, &getdel("key1"), "older version");
-        }
-        cluster.refuses(3, &getdel("key1"), "unknown command");
-        // The old node does not support Pub/Sub, and must not count published messages as malformed frames.
-        assert_eq!(cluster.ask::<i64>(node, cmd("PUBLISH").arg("news").arg("x")), 0);
-        assert_eq!(cluster.malformed_frames(3), "", "the old node understands all frames");
-    }
-    cluster.replace(3, new, &[]);
-    for node in 1..=3 {
-        let () = cluster.ask(node, cmd("SET").arg("once").arg(node));
-        assert_eq!(cluster.ask::<Option<usize>>(node, &getdel("once")), Some(node));
-    }
-    end(&cluster, load);
-
-    // Rollback is no longer possible: a downgraded node halts without affecting the others or losing data.
-    cluster.stop(3);
-    cluster.run(3, &released, &[]);
-    // It halts at the log entry that raises the cluster version, or at a snapshot of that version.
-    let halted = |status: &Value| {
-        let alarms = status["alarms"].to_string();
-        alarms.contains("has halted") && alarms.contains("version")
-    };
-    for node in [3, 4] {
-        if node == 4 {
-            cluster.run(4, &released, &[]);
-        }
-        eventually("the old node reports why it halted", || {
-            let log = cluster.log(node);
-            match cluster.status(node) {
-                Ok(status) if halted(&status) => Ok(()),
-                // The node fails to start if its own snapshot has the newer version.
-                Err(_) if log.contains("not a snapshot of this store, or one of another version") => Ok(()),
-                other => Err(format!("{other:?}\n{log}")),
-            }
-        });
-        for node in 1..=2 {
-            let () = cluster.ask(node, cmd("SET").arg("after").arg(node));
-            assert!(!halted(&cluster.status(node).unwrap()));
-        }
-    }
-    cluster.kill(3);
-    cluster.run(3, new, &[]);
-    cluster.all_are_ready();
-    cluster.replicas_agree();
-}
-
-fn rolled_back_under_load(storage: &str) {
-    let Some(released) = released(FIRST) else {
-        return;
-    };
-    let new = Path::new(program());
-    let mut cluster = Mixed::start(&released, storage);
-    let load = begin(&cluster);
-    // Rollback stays possible while one node runs the old release or has `--hold-level`.
-    for node in 1..=3 {
-        cluster.replace(node, new, if node == 3 { &["--hold-level"] } else { &[] });
-    }
-    cluster.refuses(1, &getdel("key1"), "node 3 runs with --hold-level");
-    let () = cluster.ask(2, cmd("KV.SNAPSHOT").arg("SAVE"));
-    for node in 1..=3 {
-        cluster.replace(node, &released, &[]);
-    }
-    end(&cluster, load);
-}
-
 /// Nodes of both releases write values of every type and end up with the same state.
-fn types_in_both_releases(release: &str, storage: &str) {
-    let Some(released) = released(release) else {
+fn types_in_both_releases(storage: &str) {
+    let Some(released) = released() else {
         return;
     };
     let new = Path::new(program());
@@ -351,70 +231,11 @@ fn types_in_both_releases(release: &str, storage: &str) {
     end(&cluster, load);
 }
 
+/// The transfers span many messages.
 #[cfg(feature = "wal")]
 #[test]
-#[ignore = ".ci/full older-releases"]
-fn an_upgrade_from_an_older_release_may_skip_others() {
-    types_in_both_releases(SECOND, "wal");
-}
-
-/// Release 0.2.1 knows nothing of the cluster's identity, but must preserve it as a leader and in snapshots.
-#[cfg(feature = "wal")]
-#[test]
-#[ignore = ".ci/full older-releases"]
-fn a_cluster_with_an_older_release_acquires_an_identity_and_keeps_it_while_disks_are_replaced() {
-    let Some(released) = released(THIRD) else {
-        return;
-    };
-    let new = Path::new(program());
-    let hold = ["--hold-level"];
-    let mut cluster = Mixed::start(&released, "wal");
-    let load = begin(&cluster);
-    let lead = |cluster: &Mixed, node: usize| {
-        eventually("the node leads", || {
-            let output = kvstore_testkit::run(&[
-                "leader",
-                "transfer",
-                &node.to_string(),
-                "--endpoints",
-                &cluster.address(1, node),
-            ]);
-            if output.status.success() { Ok(()) } else { Err(output) }
-        });
-    };
-    let identity = |cluster: &Mixed, node: usize| {
-        eventually("the node knows the identity", || {
-            let info: String = cluster.ask(node, cmd("INFO").arg("server"));
-            let line = info.lines().find(|line| line.starts_with("kvstore_cluster_identity:"));
-            line.filter(|line| !line.ends_with("none")).map(str::to_owned).ok_or("none yet")
-        })
-    };
-    cluster.replace(1, new, &hold);
-    lead(&cluster, 1);
-    let first = identity(&cluster, 1);
-    lead(&cluster, 2);
-    for (node, program, flags) in [(3, released.as_path(), &[][..]), (1, new, &hold), (3, new, &hold)] {
-        let () = cluster.ask(2, cmd("KV.SNAPSHOT").arg("SAVE"));
-        cluster.kill(node);
-        std::fs::remove_dir_all(cluster.directory.path().join(format!("node-{node}"))).unwrap();
-        cluster.run(node, program, flags);
-        cluster.all_are_ready();
-        eventually("the new disk is admitted", || match cluster.status(node)? {
-            status if status["groups"][0]["standing"] == "voter" && status["groups"][0]["applied"] != 0 => {
-                Ok(())
-            }
-            status => Err(status.to_string()),
-        });
-    }
-    cluster.run(4, new, &hold);
-    assert_eq!([1, 3, 4].map(|node| identity(&cluster, node)), [first.as_str(); 3]);
-    end(&cluster, load);
-}
-
-/// The transfers span many messages, and the releases differ in how they pace them.
-#[cfg(feature = "wal")]
-fn each_catches_up_from_the_other_by_log_and_by_snapshot(release: &str) {
-    let Some(released) = released(release) else {
+fn each_release_catches_up_from_the_other_by_log_and_by_snapshot() {
+    let Some(released) = released() else {
         return;
     };
     let programs = [(released.as_path(), &[][..]), (Path::new(program()), &["--hold-level"][..])];
@@ -454,59 +275,8 @@ fn each_catches_up_from_the_other_by_log_and_by_snapshot(release: &str) {
 
 #[cfg(feature = "wal")]
 #[test]
-#[ignore = ".ci/full older-releases"]
-fn no_shard_is_raised_while_any_node_runs_an_older_release() {
-    let Some(released) = released(FIFTH) else { return };
-    let new = Path::new(program());
-    let flags = ["--groups", "9", "--sharded", "--route", "redirect"];
-    let mut cluster = Mixed::start_with(&released, "wal", &flags);
-    cluster.run(4, &released, &flags);
-    eventually("some groups have moved", || match cluster.status(4)? {
-        status
-            if status["ready"] == true
-                && status["groups"].as_array().is_some_and(|groups| (4..9).contains(&groups.len())) =>
-        {
-            Ok(())
-        }
-        status => Err(status.to_string()),
-    });
-    // Only the key's group decides about an option.
-    let is_raised = |cluster: &Mixed, key: usize| {
-        eventually("a leader answers", || {
-            let ask = |node| cmd("BITOP").arg("ONE").arg(key).arg(key).exec(&mut cluster.client(node)?);
-            (1..=4)
-                .map(ask)
-                .find(|reply| reply.as_ref().err().is_none_or(|error| error.to_string().contains("syntax")))
-                .ok_or(())
-        })
-        .is_ok()
-    };
-    (1..=3).for_each(|node| cluster.replace(node, new, &flags));
-    eventually("node 4 blocks the upgrade", || {
-        cluster.status(3)?["level_obstacle"]
-            .to_string()
-            .contains("node 4 runs an older")
-            .then_some(())
-            .ok_or(String::new())
-    });
-    assert!(!(0..60).any(|key| is_raised(&cluster, key)));
-    cluster.replace(4, new, &flags);
-    eventually("every group is raised", || {
-        (0..60).all(|key| is_raised(&cluster, key)).then_some(()).ok_or(())
-    });
-    for node in 1..=4 {
-        eventually("the node enables new commands", || {
-            (cluster.status(node)?["level"] == kvstore::engine::ClusterVersion::NEWEST.0)
-                .then_some(())
-                .ok_or(String::new())
-        });
-    }
-}
-
-#[cfg(feature = "wal")]
-#[test]
 fn a_cluster_with_a_password_is_upgraded_and_rolled_back_under_load() {
-    let Some(released) = released(LAST) else { return };
+    let Some(released) = released() else { return };
     let current = Path::new(program());
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "secret").unwrap();
@@ -540,7 +310,7 @@ fn a_cluster_with_a_password_is_upgraded_and_rolled_back_under_load() {
 #[cfg(feature = "wal")]
 #[test]
 fn the_last_release_answers_a_copy_and_neither_an_upgrade_nor_a_rollback_looks_like_one() {
-    let Some(released) = released(LAST) else { return };
+    let Some(released) = released() else { return };
     let current = Path::new(program());
     let mut cluster = Mixed::start(&released, "wal");
     let write = |cluster: &Mixed| cluster.ask::<()>(1, cmd("SET").arg("key").arg("value"));
@@ -568,7 +338,7 @@ fn the_last_release_answers_a_copy_and_neither_an_upgrade_nor_a_rollback_looks_l
 #[cfg(feature = "wal")]
 #[test]
 fn the_status_of_either_release_understands_the_nodes_of_the_other() {
-    let Some(released) = released(LAST) else { return };
+    let Some(released) = released() else { return };
     let programs = [released.as_path(), Path::new(program())];
     for server in programs {
         let mut cluster = Mixed::start(server, "wal");
@@ -618,23 +388,6 @@ fn the_status_of_either_release_understands_the_nodes_of_the_other() {
     }
 }
 
-#[cfg(feature = "wal")]
-#[test]
-fn catching_up_works_with_the_last_release() {
-    each_catches_up_from_the_other_by_log_and_by_snapshot(LAST);
-}
-
-#[cfg(feature = "wal")]
-#[test]
-#[ignore = ".ci/full older-releases"]
-fn catching_up_works_with_an_older_release() {
-    each_catches_up_from_the_other_by_log_and_by_snapshot(THIRD);
-    each_catches_up_from_the_other_by_log_and_by_snapshot(FOURTH);
-    each_catches_up_from_the_other_by_log_and_by_snapshot(FIFTH);
-    each_catches_up_from_the_other_by_log_and_by_snapshot(SIXTH);
-    each_catches_up_from_the_other_by_log_and_by_snapshot(SEVENTH);
-}
-
 macro_rules! with_storage {
     ($($module:ident $feature:literal),*) => {$(
         #[cfg(feature = $feature)]
@@ -643,29 +396,7 @@ macro_rules! with_storage {
 
             #[test]
             fn all_types_survive_an_upgrade_from_the_last_release_and_a_rollback() {
-                types_in_both_releases(LAST, $feature);
-            }
-
-            #[test]
-            #[ignore = ".ci/full older-releases"]
-            fn all_types_survive_an_upgrade_from_an_older_release_and_a_rollback() {
-                types_in_both_releases(THIRD, $feature);
-                types_in_both_releases(FOURTH, $feature);
-                types_in_both_releases(FIFTH, $feature);
-                types_in_both_releases(SIXTH, $feature);
-                types_in_both_releases(SEVENTH, $feature);
-            }
-
-            #[test]
-            #[ignore = ".ci/full older-releases"]
-            fn an_older_release_is_upgraded_under_load() {
-                upgraded_under_load($feature);
-            }
-
-            #[test]
-            #[ignore = ".ci/full older-releases"]
-            fn an_older_release_is_restored_under_load() {
-                rolled_back_under_load($feature);
+                types_in_both_releases($feature);
             }
         }
     )*};

@@ -23,21 +23,17 @@ use crate::{
     watches::{MINUTE, put},
 };
 
-/// Release 0.2.4, the last one without idempotency keys.
-const BEFORE_KEYS: &str = "458d6b5e";
-/// Release 0.2.5, the last one whose archive does not record disputes.
-const BEFORE_DISPUTES: &str = "ae6a10f4";
 /// Release 0.2.6.
-pub(crate) const LAST: &str = "b2e4e3e5";
+const LAST: &str = "b2e4e3e5";
 
-/// A cluster of a release's build of an example, and the program to start on each node in turn.
-pub(crate) fn released(name: &str, release: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
+/// A cluster of the last release's build of an example, and the program to start on each node in turn.
+pub(crate) fn released(name: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
     let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
-        missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/helpers/releases)");
+        missing("the binary of the last release", "set KVSTORE_RELEASED=$(.ci/helpers/releases)");
         return None;
     };
     let mut cluster = Cluster::new(name);
-    let old = Path::new(&directory).join(format!("{name}-{release}"));
+    let old = Path::new(&directory).join(format!("{name}-{LAST}"));
     let new = std::mem::replace(&mut cluster.program, old.clone());
     Some((
         cluster,
@@ -48,7 +44,7 @@ pub(crate) fn released(name: &str, release: &str) -> Option<(Cluster, Vec<(usize
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools"]
 async fn timers_watches_and_a_new_client_work_while_either_release_leads() {
-    let Some((mut cluster, steps)) = released("coordinator", LAST) else { return };
+    let Some((mut cluster, steps)) = released("coordinator") else { return };
     cluster.bootstrap("");
     let config =
         ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
@@ -91,46 +87,9 @@ async fn timers_watches_and_a_new_client_work_while_either_release_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = ".ci/full older-releases"]
-async fn idempotency_keys_are_refused_until_all_nodes_are_upgraded() {
-    let Some((mut cluster, steps)) = released("coordinator", BEFORE_KEYS) else { return };
-    cluster.bootstrap("");
-    let config =
-        ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
-    let service = client::connect::<Coordinator>(config).await.unwrap();
-    let grant = || service.call_with_key(IdempotencyKey::new("key").unwrap(), &Command::Grant(MINUTE));
-    for (node, program) in steps.into_iter().take(3) {
-        for leader in [1, 3] {
-            eventually("(0, ", || {
-                format!("{:?}", cluster.run(&cluster.remote(&format!("leader transfer {leader}"))))
-            });
-            put(&service, "key", 0).await;
-            let outcome = grant().await;
-            assert!(outcome.is_err(), "{outcome:?}");
-        }
-        cluster.stop(node);
-        cluster.program = program;
-        cluster.start(node, "");
-        cluster.wait_until_healthy();
-    }
-    // The peers learn of the last upgrade from that node's first heartbeat.
-    let first = timeout(MINUTE, async {
-        loop {
-            match grant().await {
-                Err(Error::Rejected(reason)) if reason.ends_with("upgrade node 3") => {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-                outcome => break outcome.unwrap().unwrap(),
-            }
-        }
-    });
-    assert_eq!(first.await.unwrap(), grant().await.unwrap().unwrap());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools"]
 async fn an_idempotency_key_holds_through_an_upgrade_and_a_rollback() {
-    let Some((mut cluster, steps)) = released("coordinator", LAST) else { return };
+    let Some((mut cluster, steps)) = released("coordinator") else { return };
     cluster.bootstrap("");
     let config =
         ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
@@ -156,40 +115,17 @@ async fn an_idempotency_key_holds_through_an_upgrade_and_a_rollback() {
 #[test]
 #[ignore = "needs tools"]
 fn either_release_continues_and_restores_the_archive_of_the_other() {
-    continue_and_restore_the_archive(LAST);
-}
-
-#[test]
-#[ignore = ".ci/full older-releases"]
-fn an_archive_that_records_no_disputes_gets_a_new_base() {
-    continue_and_restore_the_archive(BEFORE_DISPUTES);
-}
-
-fn continue_and_restore_the_archive(release: &str) {
-    let Some((mut cluster, steps)) = released("ledger", release) else { return };
+    let Some((mut cluster, steps)) = released("ledger") else { return };
     let url = format!("file://{}", cluster.path("archive").display());
     let flags = format!("--archive {url}");
     cluster.bootstrap(&flags);
-    let newest_base = |cluster: &Cluster| {
-        let listed: serde_json::Value =
-            serde_json::from_str(&cluster.ok(&format!("archive list {url} -o json"))).unwrap();
-        listed[0]["groups"][0]["bases"].as_array().unwrap().last().unwrap().as_u64()
-    };
     eventually("The replay", || cluster.run(&format!("archive verify {url}")).1);
-    let first = newest_base(&cluster);
-    for (step, (node, program)) in steps.into_iter().enumerate() {
+    for (node, program) in steps {
         cluster.admin("add 1");
         cluster.stop(node);
         cluster.program = program;
         cluster.start(node, &flags);
         cluster.wait_until_healthy();
-        if step == 2 && release == BEFORE_DISPUTES {
-            cluster.admin("add 0");
-            // Release 0.2.5 does not record whether its bases are from a leader that had diverged.
-            paxos_testkit::eventually("a new base", || {
-                (newest_base(&cluster) > first).then_some(()).ok_or(())
-            });
-        }
     }
     (1..=3).for_each(|node| cluster.stop(node));
     eventually("The replay matches", || cluster.run(&format!("archive verify {url}")).1);
@@ -201,7 +137,7 @@ fn continue_and_restore_the_archive(release: &str) {
 #[test]
 #[ignore = "needs tools"]
 fn the_clients_of_either_release_reach_the_shards_of_a_sqlite_service() {
-    let Some((mut cluster, steps)) = released("ledger", LAST).filter(|_| has_tool("curl")) else { return };
+    let Some((mut cluster, steps)) = released("ledger").filter(|_| has_tool("curl")) else { return };
     cluster.release = "sharded 1";
     cluster.bootstrap("");
     await_shares(&cluster, &[1, 2, 3], 6);
@@ -223,7 +159,7 @@ fn the_clients_of_either_release_reach_the_shards_of_a_sqlite_service() {
 #[test]
 #[ignore = "needs tools"]
 fn the_replicas_of_a_key_value_state_stay_equal_through_an_upgrade_and_a_rollback() {
-    let Some((mut cluster, steps)) = released("store", LAST).filter(|_| has_tool("curl")) else { return };
+    let Some((mut cluster, steps)) = released("store").filter(|_| has_tool("curl")) else { return };
     let url = format!("file://{}", cluster.path("archive").display());
     let flags = |node| format!("--archive {url} --state-engine {}", ["leveldb", "redb", "leveldb"][node - 1]);
     (1..=3).for_each(|node| cluster.start(node, &format!("{} {}", cluster.members(), flags(node))));

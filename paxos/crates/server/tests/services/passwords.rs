@@ -8,7 +8,7 @@ use paxos_transports::client::{self, ClientConfig};
 
 use crate::{
     coordinator::Coordinator,
-    last_release::{LAST, released},
+    last_release::released,
     processes::{Cluster, eventually},
     watches::put,
 };
@@ -157,7 +157,7 @@ async fn a_sole_initial_member_with_another_password_does_not_start_its_cluster_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools"]
 async fn the_last_release_is_admitted_until_the_upgrade_is_final() {
-    let Some((mut cluster, steps)) = released("coordinator", LAST) else { return };
+    let Some((mut cluster, steps)) = released("coordinator") else { return };
     bootstrap(&mut cluster, "secret");
     // It speaks as a handle of the last release does.
     let old_handle = connect(&cluster, "").await;
