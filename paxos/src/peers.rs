@@ -6,8 +6,7 @@
 //! [`Change`] to all of its replicas ([`Input::PeerAlive`], [`Input::PeerSilent`]). A replica that starts
 //! later is initialized from [`Peers::known`].
 //!
-//! A heartbeat can carry an [`Announcement`]. Release 0.1.0 does not understand announcements, so they are
-//! sent to a peer only after its current incarnation has advertised support in its own heartbeats.
+//! A heartbeat can carry an [`Announcement`].
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -108,12 +107,10 @@ struct Peer {
     /// stalls.
     quiet_since: Time,
     round_trip: Option<Duration>,
-    /// Whether the peer's current incarnation has advertised support for announcements.
-    takes_announcements: bool,
+    /// Whether a heartbeat has arrived since the peer last fell silent or its connection broke.
+    is_current: bool,
     /// The latest metadata and clock estimate of the peer's current incarnation.
     announced: Option<(Bytes, WallClock)>,
-    /// The latest metadata of any incarnation that was not empty.
-    last_metadata: Bytes,
 }
 
 /// Bounds on the offset of a peer's wall clock from this node's monotonic clock, in microseconds.
@@ -174,7 +171,7 @@ impl Peer {
     /// The peer may come back running another release, so its announcements are forgotten.
     fn fell_silent(&mut self) {
         self.alive = Some(false);
-        self.takes_announcements = false;
+        self.is_current = false;
         self.announced = None;
     }
 }
@@ -232,20 +229,15 @@ impl Peers {
         changes
     }
 
-    /// Records that the sender of `beat` supports announcements, and stores the one that it sent, if any.
-    /// Call this right after [`heard`](Self::heard).
+    /// Stores the announcement that came with `beat`, if any. Call this right after [`heard`](Self::heard).
     pub fn announced(&mut self, from: NodeId, beat: Beat, announcement: Option<Announcement>, now: Time) {
         let Some(peer) = self.watched.get_mut(&from) else {
             return;
         };
         // Skip a reordered heartbeat, which `heard` has ignored.
         if peer.last.is_some_and(|(last, _)| last == beat) {
-            peer.takes_announcements = true;
+            peer.is_current = true;
             if let Some(Announcement { clock_millis, facts: metadata }) = announcement {
-                if !metadata.is_empty() && metadata != peer.last_metadata {
-                    // A slice would keep the whole receive buffer alive.
-                    peer.last_metadata = Bytes::copy_from_slice(&metadata);
-                }
                 let clock = WallClock::new(clock_millis, now, round_trip(beat, self.incarnation, now));
                 let before = peer.announced.take().map(|(_, before)| before);
                 peer.announced = Some((metadata, before.map_or(clock, |before| before.and_then(clock))));
@@ -253,17 +245,16 @@ impl Peers {
         }
     }
 
-    /// Stops sending announcements to a peer whose connection broke, because it may reconnect running another
-    /// release.
+    /// Notes that the connection to a peer broke. It may reconnect running another release.
     pub fn disconnected(&mut self, peer: NodeId) {
         if let Some(peer) = self.watched.get_mut(&peer) {
-            peer.takes_announcements = false;
+            peer.is_current = false;
         }
     }
 
-    /// Whether a heartbeat to this peer may carry an announcement.
-    pub fn takes_announcements(&self, peer: NodeId) -> bool {
-        self.watched.get(&peer).is_some_and(|peer| peer.takes_announcements)
+    /// Whether a heartbeat has arrived since `peer` last fell silent or was [disconnected](Self::disconnected).
+    pub fn is_current(&self, peer: NodeId) -> bool {
+        self.watched.get(&peer).is_some_and(|peer| peer.is_current)
     }
 
     /// The latest announcement from the current incarnation of each live peer, with its clock extrapolated to
@@ -274,12 +265,6 @@ impl Peers {
             Some((*node, Announcement { clock_millis: clock.millis(now), facts: metadata.clone() }))
         };
         self.watched.iter().filter_map(announced).collect()
-    }
-
-    /// What each peer announced last, even if it is silent now. Empty if it has announced nothing.
-    #[cfg(feature = "runtime")]
-    pub(crate) fn last_metadata(&self) -> BTreeMap<NodeId, Bytes> {
-        self.watched.iter().map(|(node, peer)| (*node, peer.last_metadata.clone())).collect()
     }
 
     /// The round-trip time that `beat` completes, which bounds its own age.
@@ -484,23 +469,22 @@ mod tests {
         let mut peers = watching();
         let first = beat(1, 50);
         peers.heard(PEER, first, at(100));
-        assert!(!peers.takes_announcements(PEER), "it has not advertised support");
         peers.announced(PEER, first, None, at(100));
-        assert!(peers.takes_announcements(PEER) && metadata(&peers).is_none());
+        assert!(peers.is_current(PEER) && metadata(&peers).is_none());
         hear_announce(&mut peers, beat(1, 150), 5_000, "a", at(200));
         hear_announce(&mut peers, first, 5_000, "late", at(210));
         assert_eq!(metadata(&peers).unwrap(), "a");
         assert_eq!(peers.announcements(at(700))[&PEER].clock_millis, 5_500, "its clock is extrapolated");
         peers.disconnected(PEER);
-        assert!(!peers.takes_announcements(PEER));
+        assert!(!peers.is_current(PEER));
         assert_eq!(metadata(&peers).unwrap(), "a", "a disconnect is not a restart");
 
         peers.heard(PEER, beat(2, 10), at(300));
-        assert!(metadata(&peers).is_none() && !peers.takes_announcements(PEER), "it restarted");
+        assert!(metadata(&peers).is_none() && !peers.is_current(PEER), "it restarted");
         hear_announce(&mut peers, beat(2, 20), 5_000, "b", at(400));
         assert_eq!(metadata(&peers).unwrap(), "b");
         changes_until(&mut peers, 500, 1_500);
-        assert!(metadata(&peers).is_none() && !peers.takes_announcements(PEER), "it timed out");
+        assert!(metadata(&peers).is_none() && !peers.is_current(PEER), "it timed out");
     }
 
     #[test]

@@ -99,9 +99,6 @@ async fn migrate(
     let mut reason = propose(group, &migration).await?;
     // If `readers` are not those of the group's machine, the obstacle is unknown. Another attempt is harmless.
     if !reason.is_empty() && matches!(obstacle(), Some(Obstacle::Rule) | None) {
-        if !group.has_current_quorum() {
-            return Err(failed(reason + " Release 0.2.5 accepts more statements, once a majority runs it."));
-        }
         let seed = readers
             .read(async |connection| sqlx::query_scalar("SELECT randomblob(32)").fetch_one(connection).await);
         migration.seed = Some(seed.await.map_err(|error| failed(error.to_string()))?);

@@ -73,7 +73,7 @@ pub(crate) async fn fetch_report(
     timeout: Duration,
 ) -> Result<Report, CallError> {
     match fetch_as(address, login, timeout).await {
-        // Before 0.2.2, a node that started without a majority reports only without a login.
+        // An empty node does not know the cluster's users yet, and may report without a login.
         Err(error) => {
             fetch_as(&without_default_login(&redact(address)), None, timeout / 5).await.or(Err(error))
         }

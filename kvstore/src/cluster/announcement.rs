@@ -14,7 +14,7 @@ pub(crate) struct Announcement {
     pub(crate) version: ClusterVersion,
     /// The node runs with `--hold-level`.
     pub(crate) holds_version: bool,
-    /// The node is out of disk space. Release 0.2.0 also sets this when it is out of memory.
+    /// The node is out of disk space.
     pub(crate) is_full: bool,
     /// The node has blocked clients or subscribers, so it should learn of commits at once.
     pub(crate) is_listening: bool,
@@ -83,6 +83,12 @@ impl FromIterator<usize> for GroupSet {
 }
 
 impl Announcement {
+    /// Whether only a release before 0.2.6 announces `bytes`. That one has version 8, also with `--hold-level`. A witness
+    /// announces JSON, and a node that is starting nothing.
+    pub(crate) fn is_from_old_release(bytes: &[u8]) -> bool {
+        bytes.starts_with(b"level=") && Self::parse(bytes).version < ClusterVersion::V8
+    }
+
     /// Parses what [`Display`](fmt::Display) wrote in any release.
     pub(crate) fn parse(bytes: &[u8]) -> Self {
         let mut parsed = Self::default();
@@ -134,6 +140,16 @@ impl fmt::Display for Announcement {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_version_below_that_of_the_last_release_is_refused() {
+        for old in ["level=3", "level=4 short", "level=5 hold", "level=7 memory=1 listens"] {
+            assert!(Announcement::is_from_old_release(old.as_bytes()), "{old}");
+        }
+        for other in ["level=8", "level=8 hold", "level=9", "level=10", "", r#"{"alarms":["a level=1 b"]}"#] {
+            assert!(!Announcement::is_from_old_release(other.as_bytes()), "{other}");
+        }
+    }
 
     #[test]
     fn announcements_round_trip_and_unknown_words_are_skipped() {

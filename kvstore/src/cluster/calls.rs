@@ -1,8 +1,7 @@
 //! Requests to other nodes about their node-local state, such as their clients. They bypass the log.
 //!
 //! A peer message starts with a kind byte. A request or a reply continues with an 8-byte call ID and its body
-//! in RESP. Pub/Sub uses kinds 1, 2 and 6, and eviction uses kind 5. Nodes that run 0.2.0 ignore unknown
-//! kinds, and are never called.
+//! in RESP. Pub/Sub uses kinds 1, 2 and 6, and eviction uses kind 5.
 //!
 //! A node sends requests such as `CLIENT KILL` to its live peers through [`Calls`], and `handlers::peer` answers
 //! them. Subscriber counts are pushed to all peers as they change, so `PUBLISH` needs no round trip. It waits only
@@ -20,14 +19,12 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, future::join_all, stream};
-use kvstore_engine::ClusterVersion;
 use paxos::{Incarnation, Node, NodeId, node::PeerHealth};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},
 };
 
-use super::announcement::Announcement;
 use crate::resp::{Args, Limits, Parser, write};
 
 const REQUEST: u8 = 3;
@@ -36,7 +33,7 @@ const SEND_FAILED: &[u8] = b"-ERR another node could not send its reply, which m
 
 /// How often a waiting call checks that its peer is still alive.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Release 0.1.0 never announces anything.
+/// How long a request to all nodes waits for a peer's first announcement.
 const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(1);
 /// Incoming requests beyond this limit are dropped, so their callers time out.
 const MAX_QUEUED_REQUESTS: usize = 4096;
@@ -144,10 +141,9 @@ impl Calls {
 
     pub(crate) fn callees(&self) -> Vec<Callee> {
         let peers = self.node().into_iter().flat_map(|node| node.peers());
-        // Only a live peer has an announcement.
-        let supports_calls = |announced: &Bytes| Announcement::parse(announced).version >= ClusterVersion::V4;
+        // Only a live peer has an announcement, and it is empty until the peer answers requests.
         peers
-            .filter(|peer| !peer.is_witness && peer.announced.as_ref().is_some_and(supports_calls))
+            .filter(|peer| !peer.is_witness && peer.announced.as_ref().is_some_and(|it| !it.is_empty()))
             .map(|peer| Callee {
                 node: peer.node,
                 incarnation: peer.incarnation,

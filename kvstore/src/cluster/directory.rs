@@ -21,8 +21,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The refresh interval while any member's entry is missing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A node's TLS address is a second entry, under its ID with this bit set. Older releases see that entry as a
-/// node that is not a member.
+/// A node's TLS address is a second entry, under its ID with this bit set.
 const TLS_ENTRY: u64 = 1 << 62;
 /// Likewise, these bits mark the entry for a node's Sentinel port.
 const SENTINEL_ENTRY: u64 = 0b11 << 61;
@@ -103,8 +102,7 @@ impl Directory {
             (ListenerKind::Plain, Some(tls)) if tls == first.resp => None,
             (ListenerKind::Plain, _) => Some(first),
             (ListenerKind::Tls, Some(resp)) => Some(NodeAddresses { resp, ..first }),
-            // An older release announces one address; assume that it is configured like this node.
-            (ListenerKind::Tls, None) => self.tls().is_only_way.then_some(first),
+            (ListenerKind::Tls, None) => None,
         }
     }
 

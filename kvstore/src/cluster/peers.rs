@@ -30,7 +30,10 @@ impl Peers {
     }
 
     pub(crate) fn attach(&self, node: Weak<Node>) {
-        let _ = node.upgrade().map(|node| self.clock.set(node.clock()));
+        if let Some(node) = node.upgrade() {
+            node.refuse_old_announcements(Announcement::is_from_old_release);
+            let _ = self.clock.set(node.clock());
+        }
         let _ = self.node.set(node);
     }
 

@@ -22,14 +22,8 @@
 
 use alloc::collections::VecDeque;
 
-use super::{
-    Base,
-    alarm::Alarm,
-    hash,
-    report::{DurableState, LogHash},
-    transition::Transition,
-};
-use crate::types::{Ballot, Entry, Incarnation, Quarantine, Slot};
+use super::{Base, alarm::Alarm, hash, report::LogHash, transition::Transition};
+use crate::types::{Ballot, Entry, Quarantine, Slot};
 
 /// The running hash is recorded every `HASH_INTERVAL_SLOTS` slots, and the last `MAX_CHECKPOINTS` of these
 /// hash checkpoints are retained. They are unrelated to a state machine's checkpoints.
@@ -113,22 +107,6 @@ impl Base {
         let own = self.applying.history.at(right.slot);
         if self.leader() == Some(ballot) && own.differs(right) {
             Transition::Quarantine(Quarantine::Diverged { slot: own.slot })
-        } else {
-            Transition::Stay
-        }
-    }
-
-    /// The leader reports that this disk once held `lost`. Quarantines this replica only if the current
-    /// incarnation started without it.
-    pub(super) fn on_rolled_back(
-        &self,
-        ballot: Ballot,
-        incarnation: Incarnation,
-        lost: DurableState,
-    ) -> Transition {
-        let is_addressee = self.leader() == Some(ballot) && incarnation == self.incarnation;
-        if is_addressee && self.incarnation_state().began.lacks(lost) {
-            Transition::Quarantine(Quarantine::RolledBack { slot: lost.slot })
         } else {
             Transition::Stay
         }

@@ -24,8 +24,7 @@ impl Replica {
         self.base.is_disk_stalled()
     }
 
-    /// The last leadership transfer that this replica has learned of. Elections do not count, and releases
-    /// before 0.2.2 do not announce their transfers.
+    /// The last leadership transfer that this replica has learned of. Elections do not count.
     pub fn last_handover(&self) -> Option<&Handover> {
         self.base.placement.last_handover().map(|(handover, _)| handover)
     }

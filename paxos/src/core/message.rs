@@ -163,8 +163,7 @@ pub enum Message {
     },
     /// Forwards a follower's commands to the leader, in order.
     ///
-    /// At [`Ballot::ZERO`], which no leader has, it instead carries an *extension* between any two members:
-    /// a message that releases before 0.2.2 do not have, and ignore.
+    /// At [`Ballot::ZERO`], which no leader has, it instead carries an *extension* between any two members.
     Forward {
         /// The leader's ballot. The commands are ignored at any other ballot.
         ballot: Ballot,
@@ -311,9 +310,9 @@ pub enum Message {
         /// The quorum's running hash.
         right: LogHash,
     },
-    /// Tells the receiver that its disk was rolled back. The receiver verifies this and quarantines itself.
+    /// Says that the receiver's disk was rolled back. It is ignored: release 0.2.6 sends it before evidence that says the same.
     RolledBack {
-        /// The leader's ballot. A receiver that does not follow it ignores the message.
+        /// The leader's ballot.
         ballot: Ballot,
         /// The receiver's incarnation that started without the lost state.
         incarnation: Incarnation,

@@ -131,9 +131,7 @@ impl Replica {
             Message::Drain { ballot, number } => base.on_drain(ballot, number),
             Message::NotAdmitted { at, membership } => self.on_not_admitted(sender, at, &membership),
             Message::Members { at, membership } => base.on_members(from, at, membership),
-            Message::RolledBack { ballot, incarnation, lost } => {
-                return base.on_rolled_back(ballot, incarnation, lost);
-            }
+            Message::RolledBack { .. } => {}
             Message::Diverged { ballot, right } => return base.on_diverged(ballot, right),
             message => self.on_message_to_leader(sender, message),
         }

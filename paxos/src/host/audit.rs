@@ -6,12 +6,11 @@
 //! 3. Each replica judges only itself. It raises an alarm for every peer that differs, and passes the [`Vote`] to
 //!    [`repair`](super::repair).
 //!
-//! A replica that misses the slot, has no digest or runs an older release reports nothing, and silence is
+//! A replica that misses the slot or has no digest reports nothing, and silence is
 //! never held against it. Any message may be lost: a replica requests rounds until one has verified it.
 //!
 //! If digests are slow to compute, the interval grows to 200 times the slowest replica's computation time, so
-//! comparisons take under 1% of the time. Nodes that run 0.2.0 or older do not take part, and nothing is compared
-//! while one of them leads.
+//! comparisons take under 1% of the time.
 
 mod relation;
 mod rounds;
@@ -301,8 +300,7 @@ impl Audit {
                 }
             }
             AuditMessage::Start(round) => self.on_start(cx, round),
-            AuditMessage::Report(_, report) if report.is_duplicate() => {}
-            AuditMessage::Report(round, report) => return self.on_report(cx, round, from, report),
+            AuditMessage::PlainReport { .. } => {}
             AuditMessage::Extension(extension) => match *extension {
                 Extension::Report(round, report) => {
                     let report = self.seekers.annotate(cx.now, node, report);
@@ -421,7 +419,6 @@ impl Audit {
                 self.own = Some(digests);
                 self.wake_at = digests.epoch.map(|_| cx.now.plus(HEALTH_INTERVAL));
                 broadcast(cx, Extension::Report(round, report).into());
-                broadcast(cx, AuditMessage::Report(round, report.duplicate()));
                 return self.on_report(cx, round, (node, storage), report);
             }
             Ok(None) => {

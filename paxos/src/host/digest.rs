@@ -67,7 +67,7 @@ impl Frozen {
                 caught("digest panicked", || source.compute_all(&cancelled))?.map_err(|error| error.why)?;
             let contents = if round.is_full() { listing.as_ref()?.hash } else { 0 };
             let strict =
-                Some(Strict { release: mix(build, digests.scheme), digest: mix(digests.strict, contents) });
+                Strict { release: mix(build, digests.scheme), digest: mix(digests.strict, contents) };
             Ok(Some((
                 Report {
                     digest: digests.portable,

@@ -280,14 +280,6 @@ impl Standby {
         let status = StandbyStatus {
             do_versions_differ: self.peers.values().any(|(_, peer)| peer.version != own.version),
             term: own.record.term,
-            current: self
-                .status
-                .current
-                .iter()
-                .chain(self.peers.keys())
-                .copied()
-                .filter(|peer| cx.group.membership.member(*peer).is_some())
-                .collect(),
         };
         if status != self.status {
             self.status.clone_from(&status);

@@ -169,8 +169,6 @@ pub(crate) struct StandbyStatus {
     pub(crate) do_versions_differ: bool,
     /// The slot at which the group has last changed its version.
     pub(crate) term: Slot,
-    /// The peers that have reported a standing, which releases up to 0.2.4 do not.
-    pub(crate) current: std::collections::BTreeSet<NodeId>,
 }
 
 /// The part of the status whose changes reach the gauges at once. A quiesced replica may not run again for

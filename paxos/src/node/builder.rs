@@ -120,8 +120,8 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     /// Makes the node a witness, which votes and keeps the log, but has no state machines and never leads. Start its
     /// groups with [`Node::witness_group`]. See `paxos/book/operations/witnesses.md` for the failures that it tolerates.
     ///
-    /// A witness needs a [snapshot store](Self::snapshots), for headers only, and all members need release 0.2.2
-    /// or later. Stores cannot change between a witness and a node with data: start with empty ones.
+    /// A witness needs a [snapshot store](Self::snapshots), for headers only.
+    /// Stores cannot change between a witness and a node with data: start with empty ones.
     pub const fn witness(mut self) -> Self {
         self.is_witness = true;
         self

@@ -93,15 +93,6 @@ impl Group {
         lock(&self.0.standby).do_versions_differ
     }
 
-    /// Whether a quorum would continue if the replicas of releases up to 0.2.4 halted. Needs an interpreter.
-    #[doc(hidden)]
-    pub fn has_current_quorum(&self) -> bool {
-        let current = lock(&self.0.standby).current.clone();
-        self.membership()
-            .borrow()
-            .is_quorum(|it| it.node == self.node() || it.is_witness() || current.contains(&it.node))
-    }
-
     /// How long ago this process has last replaced a withheld state, and why.
     pub fn last_repair(&self) -> Option<(Duration, String)> {
         let (at, why) = self.0.repair.borrow().last.clone()?;
@@ -261,7 +252,7 @@ fn summarize(members: &[NodeId], answers: &BTreeMap<NodeId, Listed>) -> Differen
     let have_digests = answers.values().all(|listed| listed.digest.is_some() || listed.listing.is_err());
     for &node in members {
         match answers.get(&node).map(|listed| (listed, &listed.listing)) {
-            None => found.missing.push((node, "it is down, catching up, or older than release 0.2.5".into())),
+            None => found.missing.push((node, "it is down or catching up".into())),
             Some((_, Err(why))) => found.missing.push((node, why.clone())),
             Some((_, Ok(listing))) if !have_digests && listing.hash == 0 => {
                 found.missing.push((node, "the state machine provides neither digests nor contents".into()));

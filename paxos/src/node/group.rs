@@ -589,7 +589,7 @@ impl Group {
     }
 
     /// The last leadership transfer that this node has learned of since it started, with its reason. Elections
-    /// do not count, and releases before 0.2.2 do not announce their transfers.
+    /// do not count.
     pub fn last_handover(&self) -> Option<Handover> {
         *lock(&self.0.metrics.last_handover)
     }

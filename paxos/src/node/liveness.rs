@@ -20,6 +20,7 @@ use super::{
     clock::Clock,
     config::Config,
     event::Event,
+    old_peers::OldPeers,
     relaying::SharedRelays,
     schedule::Schedule,
     shared::{Routes, Shared},
@@ -83,7 +84,7 @@ pub struct PeerHealth {
     /// replying.
     pub round_trip: Option<Duration>,
     /// The metadata that the peer last passed to [`Node::announce`](super::Node::announce). `None` unless the
-    /// peer is alive and has sent an announcement in its current incarnation. Older releases send none.
+    /// peer is alive and has sent an announcement in its current incarnation.
     pub announced: Option<Bytes>,
     /// An estimate of the peer's current wall clock, as the time since the Unix epoch. `None` in the same
     /// cases as [`announced`](Self::announced).
@@ -102,6 +103,7 @@ pub(crate) struct Liveness {
     /// order.
     peers: Mutex<Peers>,
     contacts: Mutex<Contacts>,
+    pub(super) old_peers: OldPeers,
     relays: Arc<SharedRelays>,
     alarms: Arc<Alarms>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
@@ -139,6 +141,7 @@ impl Liveness {
             time,
             routes,
             contacts: Mutex::new(Contacts::new(&config.replica, incarnation)),
+            old_peers: OldPeers::default(),
             relays,
             alarms,
             addresses: Mutex::default(),
@@ -179,16 +182,13 @@ impl Liveness {
     fn update_alarms(&self) {
         let strangers = self.strangers().into_iter().map(|stranger| (stranger.node, stranger.to_string()));
         self.alarms.set_for_peers(AlarmKind::Stranger, strangers);
+        self.alarms.set_for_peers(AlarmKind::PeerTooOld, self.old_peers.tick(self.clock.now()));
         let links = self.relays.routes().into_iter().map(|(peer, relay)| {
             let address = lock(&self.addresses).get(&peer).cloned().unwrap_or_default();
             let advice = format!("check the network between this node and {address}");
             (peer, format!("its link to node {peer} is broken, so node {relay} relays for them: {advice}"))
         });
         self.alarms.set_for_peers(AlarmKind::LinkBroken, links);
-    }
-
-    pub(crate) fn last_metadata(&self) -> BTreeMap<NodeId, Bytes> {
-        lock(&self.peers).last_metadata()
     }
 
     pub(super) fn strangers(&self) -> Vec<Stranger> {
@@ -202,6 +202,10 @@ impl Liveness {
         let announcement = frame.announcement()?;
         let mut peers = lock(&self.peers);
         let now = self.clock.now();
+        let metadata = announcement.as_ref().map_or(&[][..], |announcement| &announcement.facts);
+        if self.old_peers.heard((from, storage), beat.incarnation, metadata, now) {
+            return Ok(None);
+        }
         let heard =
             lock(&self.contacts).heard((from, storage), beat, now, || self.is_listed((from, storage)));
         if heard.is_newly_reached {
@@ -217,11 +221,17 @@ impl Liveness {
         }
         let now = self.time.monotonic();
         let changes = peers.heard(from, beat, now);
-        if frame.takes_announcements() {
-            peers.announced(from, beat, announcement, now);
-        }
+        peers.announced(from, beat, announcement, now);
         self.notify(changes);
         Ok(heard.echo)
+    }
+
+    /// Refuses the process that has sent this peer's last heartbeat.
+    pub(super) fn refuse_as_old(&self, (node, storage): (NodeId, StorageId)) {
+        let health = lock(&self.peers).health(self.time.monotonic());
+        if let Some(incarnation) = health.get(&node).and_then(|peer| peer.incarnation) {
+            self.old_peers.refuse((node, storage), incarnation, self.clock.now());
+        }
     }
 
     pub(super) fn heard_time(&self, frame: Frame<'_>) -> Result<(), WireError> {
@@ -361,15 +371,10 @@ impl Liveness {
         // reading.
         let announcement = self.announcement();
         let encode = |(peer, beat)| {
-            let frame = if peers.takes_announcements(peer) {
-                Outgoing::encode_announcing_beat(identity, &beat, announcement.clone())
-            } else {
-                Outgoing::encode_beat(identity, &beat)
-            };
-            Some((peer, frame.ok()?))
+            Some((peer, Outgoing::encode_announcing_beat(identity, &beat, announcement.clone()).ok()?))
         };
         let report = self.time.read(clock::Clock::report);
-        let times = beats.iter().filter(|(peer, _)| peers.takes_announcements(*peer));
+        let times = beats.iter().filter(|(peer, _)| peers.is_current(*peer));
         let times = times
             .filter_map(|(peer, beat)| Some((*peer, Outgoing::encode_time(identity, report, *beat).ok()?)));
         beats.iter().copied().filter_map(encode).chain(times).collect()
@@ -388,7 +393,7 @@ impl Liveness {
     pub(crate) fn health_since_connected(&self) -> Vec<PeerHealth> {
         let mut health = self.health();
         let peers = lock(&self.peers);
-        health.iter_mut().filter(|it| !peers.takes_announcements(it.node)).for_each(|it| it.announced = None);
+        health.iter_mut().filter(|it| !peers.is_current(it.node)).for_each(|it| it.announced = None);
         health
     }
 

@@ -56,6 +56,7 @@ mod liveness;
 mod load;
 mod log_request;
 mod maintenance;
+mod old_peers;
 mod origin;
 mod outbox;
 mod prometheus;

@@ -66,6 +66,8 @@ impl Router {
         let Prefix { cluster, from, storage, .. } = frame.prefix();
         let is_admitted = cluster == self.identity.cluster
             && from != self.identity.node
+            // A beat may come from the upgraded process.
+            && (!self.liveness.old_peers.contains((from, storage)) || frame.is_beat())
             && (!frame.needs_known_sender() || self.liveness.is_peer((from, storage)));
         if !is_admitted {
             self.metrics.stranger_frames.increment();
@@ -75,7 +77,7 @@ impl Router {
     }
 
     /// Returns the local group that a protocol message is for. All other frames are handled or dropped here.
-    fn route(&self, frame: Frame<'_>) -> Option<(Arc<Shared>, Prefix)> {
+    fn route(&self, frame: Frame<'_>, is_relayed: bool) -> Option<(Arc<Shared>, Prefix)> {
         let prefix @ Prefix { from, .. } = frame.prefix();
         if frame.is_beat() {
             let echo = self.well_formed(self.liveness.heard(frame))??;
@@ -88,6 +90,13 @@ impl Router {
             }
         } else if frame.is_audit() {
             let (group, message) = self.well_formed(frame.audit())?;
+            if message.is_from_old_release() {
+                // A relay can delay a report until its sender has been upgraded.
+                if !is_relayed {
+                    self.liveness.refuse_as_old((from, prefix.storage));
+                }
+                return None;
+            }
             let group = self.routes.get(group)?;
             let reserved = group.inbox.take_now(frame.len())?;
             group.notify(Event::Received(
@@ -124,13 +133,14 @@ impl Router {
         let mut events = Vec::with_capacity(frames.iter().count());
         for mut frame in frames.iter().filter(|frame| self.admits(*frame)) {
             let enclosed;
-            if frame.is_relayed() {
+            let is_relayed = frame.is_relayed();
+            if is_relayed {
                 enclosed = self.unwrap_relayed(frame);
                 let inner = enclosed.iter().flat_map(Frames::iter).next();
                 let Some(inner) = inner.filter(|inner| self.admits(*inner)) else { continue };
                 frame = inner;
             }
-            let Some((group, Prefix { from, storage, .. })) = self.route(frame) else { continue };
+            let Some((group, Prefix { from, storage, .. })) = self.route(frame, is_relayed) else { continue };
             let Some(message) = self.well_formed(frame.message()) else { continue };
             let reserved = if let Some(reserved) = group.inbox.take_now(frame.len()) {
                 Ok(reserved)

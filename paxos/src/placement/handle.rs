@@ -233,8 +233,7 @@ impl Placement {
     /// Moves replicas of `group` to `nodes`, and keeps them there. The planner chooses any further voters. No nodes
     /// end the pin.
     ///
-    /// A pinned replica is still replaced if its node is dead or draining, and moves back if the node returns. Nodes
-    /// of release 0.2.2 ignore pins, and can lose them.
+    /// A pinned replica is still replaced if its node is dead or draining, and moves back if the node returns.
     ///
     /// # Errors
     ///

@@ -8,15 +8,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::{sync::watch, time::sleep};
 
 use super::{
     format::{Uptime, raise_after},
     published::Published,
-    versions::{KeySupport, Versions},
+    versions::{self, Versions},
 };
 use crate::{
     error::ProposeError,
@@ -45,7 +42,6 @@ pub(super) struct Gate {
     pub(super) membership: watch::Receiver<Membership>,
     pub(super) published: Arc<Published>,
     pub(super) leader: watch::Receiver<Option<Ballot>>,
-    pub(super) started: Instant,
     pub(super) own_version: u32,
     pub(super) max_command_bytes: usize,
     pub(super) uses_threads: bool,
@@ -158,19 +154,16 @@ impl Gate {
         if self.has_leader() { ProposeError::Deferred } else { self.cut_off() }
     }
 
-    /// Why a command with an idempotency key cannot be admitted.
+    /// Why a command with an idempotency key cannot be admitted. At version 0, a peer may run plain `Sessions`, and would
+    /// halt at it.
     pub(super) fn refuse_keys(&self) -> Option<ProposeError> {
-        let peers = self.liveness.last_metadata();
-        let support = KeySupport::of(self.group.node(), &self.membership.borrow(), &peers);
-        match support {
-            KeySupport::LackingOn(node) => Some(ProposeError::Invalid(format!(
-                "an idempotency key needs release 0.2.5 of the library on all nodes; upgrade node {node}"
-            ))),
-            KeySupport::Minority => Some(self.cut_off()),
-            // A node that has just started cannot tell a peer that is down from one that it has yet to hear.
-            KeySupport::Quorum if self.started.elapsed() < ANNOUNCEMENT_TIMEOUT => Some(OVERLOADED),
-            KeySupport::Quorum | KeySupport::All => None,
+        if self.is_active(1) {
+            return None;
         }
+        let peers = self.liveness.health();
+        let has_quorum =
+            versions::has_quorum_of_services(self.group.node(), &self.membership.borrow(), &peers);
+        (!has_quorum).then(|| self.cut_off())
     }
 
     /// The error of a node that lacks a leader, or the time.

@@ -93,9 +93,7 @@ impl Batch<'_> {
             && needed <= self.active_version
             && let Some(error) = self.key_error.get_or_init(|| self.gate.refuse_keys())
         {
-            if !matches!(error, ProposeError::Invalid(_)) {
-                *self.refused = Some((call, error.clone()));
-            }
+            *self.refused = Some((call, error.clone()));
             return Err(error.clone());
         }
         let error = match self.time_ms {

@@ -12,7 +12,6 @@ use super::{
     format::{Uptime, correction_after, raise_after},
     gate::{Gate, POLL_INTERVAL},
     published::STEP_TIMEOUT_MS,
-    versions,
 };
 use crate::{
     planted::{self, Bug},
@@ -75,11 +74,10 @@ pub(super) async fn record_steps(gate: &Gate) {
 pub(super) fn record(gate: &Gate, uptime: Uptime) -> Option<(u64, Bytes)> {
     let moment = gate.moment().filter(|moment| moment.is_timestamp)?;
     let state = gate.published.state();
-    // Release 0.2.5 halts at a correction, so it is logged only where it matters.
+    // A correction matters only to idempotency keys.
     let retains_keys = moment.is_correction
         && moment.stepped_to_ms > state.time_ms
         && lock(&lock(&gate.published.key_usage)).bytes_at(state.time_ms) > 0
-        && gate.liveness.last_metadata().values().all(|metadata| versions::may_know_corrections(metadata))
         && !planted::is(Bug::StepExpiresKeys);
     let entry = if retains_keys { correction_after } else { raise_after };
     Some((moment.now_ms, entry(uptime, state.version, moment.now_ms)))

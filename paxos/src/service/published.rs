@@ -25,7 +25,7 @@ use crate::{
     typed::context::{QueryClock, Stamp},
 };
 
-/// How long commands wait for the leader to record a step of cluster time. Release 0.2.4 records none.
+/// How long commands wait for the leader to record a step of cluster time.
 pub(super) const STEP_TIMEOUT_MS: u64 = 5_000;
 /// Before a query that has lacked the time is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

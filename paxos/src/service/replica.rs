@@ -118,7 +118,6 @@ impl<S: Service> Replica<S> {
             liveness,
             published,
             active_version,
-            started: Instant::now(),
             own_version: S::VERSION,
             version_of: version_of::<S>,
         };
@@ -147,6 +146,7 @@ impl<S: Service> Replica<S> {
                     .into(),
             ));
         }
+        node.refuse_old_announcements(versions::is_from_old_release);
         node.announce(announcement)
     }
 

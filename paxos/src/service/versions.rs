@@ -10,43 +10,26 @@ use crate::{
 };
 
 const MAGIC: &[u8] = b"PSVC";
-/// Follows the version since release 0.2.5.
-const HAS_KEYS: &[u8] = &[1];
-/// Follows that since release 0.2.6.
-const HAS_CORRECTIONS: &[u8] = &[1];
+/// Follows the version. Release 0.2.6 takes the first byte for support of idempotency keys, and the second for support of
+/// corrections of the time.
+const CAPABILITIES: &[u8] = &[1, 1];
 
 pub(super) fn announcement(version: u32) -> Bytes {
-    [MAGIC, &version.to_le_bytes(), HAS_KEYS, HAS_CORRECTIONS].concat().into()
+    [MAGIC, &version.to_le_bytes(), CAPABILITIES].concat().into()
 }
 
-/// False if the node that has announced `metadata` would halt at a correction of the time.
-pub(super) fn may_know_corrections(metadata: &[u8]) -> bool {
-    metadata.strip_prefix(MAGIC).is_none_or(|rest| rest.len() > size_of::<u32>() + HAS_KEYS.len())
+/// Whether only a release before 0.2.6 announces `metadata`. A witness, or a node in plain `Sessions`, has no [`MAGIC`].
+pub(super) fn is_from_old_release(metadata: &[u8]) -> bool {
+    let rest = metadata.strip_prefix(MAGIC);
+    rest.is_some_and(|rest| rest.len() < size_of::<u32>() + CAPABILITIES.len())
 }
 
-/// Which nodes are known to support idempotency keys. Release 0.2.4 halts at one.
-pub(super) enum KeySupport {
-    LackingOn(NodeId),
-    Minority,
-    Quorum,
-    All,
-}
-
-impl KeySupport {
-    /// `peers` has the last announcements, so that a peer is not taken for upgraded because it is silent.
-    pub(super) fn of(own: NodeId, members: &Membership, peers: &BTreeMap<NodeId, Bytes>) -> Self {
-        let has_keys = |node| Some(peers.get(&node)?.strip_prefix(MAGIC)?.len() > size_of::<u32>());
-        if let Some(node) = peers.keys().find(|node| has_keys(**node) == Some(false)) {
-            return Self::LackingOn(*node);
-        }
-        let is_known = |node| {
-            node == own || has_keys(node).is_some() || members.member(node).is_some_and(Member::is_witness)
-        };
-        if members.voters().filter(|voter| is_known(*voter)).count() < members.quorum() {
-            return Self::Minority;
-        }
-        if peers.keys().copied().all(is_known) { Self::All } else { Self::Quorum }
-    }
+/// Whether the voters that are known to run the service, or are witnesses, form a quorum.
+pub(super) fn has_quorum_of_services(own: NodeId, members: &Membership, peers: &[PeerHealth]) -> bool {
+    let runs_service = |node| {
+        peers.iter().any(|peer| peer.node == node && peer.announced.as_deref().and_then(announced).is_some())
+    };
+    members.is_quorum(|voter: &Member| voter.node == own || voter.is_witness() || runs_service(voter.node))
 }
 
 /// Later releases may append fields.

@@ -5,8 +5,7 @@
 //!       | kind 250, group u32, an `Extension` as bytes of CBOR
 //! ```
 //!
-//! The prefix carries `NO_GROUP`, as for peer messages, so releases up to 0.2.0 count the frame as addressed
-//! to an unknown group rather than as malformed. Releases up to 0.2.4 do that with kind 250.
+//! The prefix carries `NO_GROUP`, as for peer messages.
 
 use alloc::{boxed::Box, string::String, vec::Vec};
 use core::time::Duration;
@@ -29,9 +28,8 @@ use crate::{
 pub(super) const KIND: u8 = 255;
 pub(super) const EXTENSION_KIND: u8 = 250;
 
-/// Releases up to 0.2.4 never set this bit of a nonce, and ignore it.
 const FULL: u64 = 1 << 63;
-/// Marks a report's cost. If a report of 0.2.4 has it by chance, that report is only lost.
+/// Marks the cost in a [`PlainReport`](AuditMessage::PlainReport) that only repeats an [`Extension::Report`].
 const DUPLICATE_NANOS: u32 = 999_983;
 
 /// Identifies one comparison.
@@ -57,16 +55,14 @@ impl Round {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) digest: u64,
-    /// Only releases up to 0.2.5 set it; see [`is_stable`](Self::is_stable).
+    /// Moves into the basis before the report is sent; see [`is_stable`](Self::is_stable). Release 0.2.6 requires the field.
     pub(crate) is_stable: bool,
     /// The time taken to compute the digest.
     pub(crate) cost: Duration,
-    /// `None` from releases up to 0.2.4.
-    pub(crate) strict: Option<Strict>,
-    /// `None` from releases up to 0.2.5.
+    pub(crate) strict: Strict,
+    /// `None` until the report is signed. A peer that sends none [is too old](AuditMessage::is_from_old_release).
     #[serde(default)]
     pub(crate) basis: Option<Basis>,
-    /// Likewise.
     #[serde(default)]
     pub(crate) rows: Option<RowDigests>,
 }
@@ -101,7 +97,8 @@ pub(crate) struct Strict {
 }
 
 impl Report {
-    /// Releases up to 0.2.5 give up their state for any majority of stable digests, so they must not see that this one is.
+    /// A node of 0.2.5 may get a report before it is refused. It gives up its state for any majority of stable digests,
+    /// so it must not see that this one is.
     pub(crate) const fn with_basis(self, has_agreed: bool, is_from_start: bool) -> Self {
         let basis = Some(Basis { is_stable: self.is_stable(), has_agreed, is_from_start, status: None });
         Self { is_stable: false, basis, ..self }
@@ -123,18 +120,6 @@ impl Report {
     pub(crate) const fn is_stable(&self) -> bool {
         self.is_stable || matches!(self.basis, Some(Basis { is_stable: true, .. }))
     }
-
-    /// The form that releases up to 0.2.4 read. Later ones ignore it, or they would take its sender for such a release
-    /// whenever the [`Extension`] is lost.
-    pub(crate) const fn duplicate(self) -> Self {
-        let cost =
-            Duration::new(self.cost.as_secs(), self.cost.subsec_millis() * 1_000_000 + DUPLICATE_NANOS);
-        Self { cost, strict: None, basis: None, rows: None, ..self }
-    }
-
-    pub(crate) const fn is_duplicate(self) -> bool {
-        self.cost.subsec_nanos() % 1_000_000 == DUPLICATE_NANOS
-    }
 }
 
 /// Asks for a [`Listing`] at the next round.
@@ -150,7 +135,6 @@ pub(crate) struct Listed {
     pub(crate) id: u64,
     pub(crate) slot: Slot,
     pub(crate) digest: Option<u64>,
-    /// `None` from releases up to 0.2.5.
     #[serde(default)]
     pub(crate) rows: Option<RowDigests>,
     pub(crate) is_withheld: bool,
@@ -173,9 +157,10 @@ pub(crate) struct Standing {
     pub(crate) awaits_repair: bool,
 }
 
-/// The messages that release 0.2.5 has added.
+/// The messages in CBOR.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Extension {
+    /// A member sends its digest to all others.
     Report(Round, Report),
     /// A member asks the leader for a full round.
     RequestFull,
@@ -216,10 +201,28 @@ pub(crate) enum AuditMessage {
     },
     /// The leader asks all members for their digests.
     Start(Round),
-    /// A member sends its digest to all others.
-    Report(Round, Report),
+    /// What is read of a report of type 2, which is otherwise ignored. Release 0.2.6 sends one after each of its reports.
+    PlainReport {
+        cost: Duration,
+    },
     Extension(Box<Extension>),
 }
+
+impl AuditMessage {
+    /// Whether only a release before 0.2.6 sends this.
+    pub(crate) fn is_from_old_release(&self) -> bool {
+        match self {
+            Self::PlainReport { cost } => cost.subsec_nanos() % 1_000_000 != DUPLICATE_NANOS,
+            Self::Extension(extension) => {
+                matches!(**extension, Extension::Report(_, Report { basis: None, .. }))
+            }
+            Self::Request { .. } | Self::Start(_) => false,
+        }
+    }
+}
+
+/// The slot, the nonce, the digest, and whether that is stable.
+type Ignored = ((u64, u64), (u64, bool));
 
 /// The contents of a frame of this kind.
 pub(super) struct Audit(pub(super) GroupId, pub(super) AuditMessage);
@@ -241,10 +244,7 @@ impl Field for Audit {
             }
             AuditMessage::Request { is_urgent } => (0_u8, is_urgent).put(to),
             AuditMessage::Start(Round { slot, nonce }) => (1_u8, (slot, nonce)).put(to),
-            AuditMessage::Report(Round { slot, nonce }, Report { digest, is_stable, cost, .. }) => {
-                (2_u8, (slot, nonce)).put(to);
-                (digest, (is_stable, cost)).put(to);
-            }
+            AuditMessage::PlainReport { cost } => (2_u8, (Ignored::default(), cost)).put(to),
         }
     }
 
@@ -261,13 +261,7 @@ impl Field for Audit {
         let message = match u8::take(from)? {
             0 => AuditMessage::Request { is_urgent: Field::take(from)? },
             1 => AuditMessage::Start(round(Field::take(from)?)),
-            2 => {
-                let (at, (digest, (is_stable, cost))) = Field::take(from)?;
-                AuditMessage::Report(
-                    round(at),
-                    Report { digest, is_stable, cost, strict: None, basis: None, rows: None },
-                )
-            }
+            2 => AuditMessage::PlainReport { cost: <(Ignored, Duration)>::take(from)?.1 },
             _ => return from.refuse("unknown audit type"),
         };
         Some(Self(group, message))
@@ -295,28 +289,52 @@ mod tests {
     use crate::types::{ClusterId, StorageId};
 
     #[test]
-    fn audit_messages_round_trip_in_frames_that_older_releases_route_to_no_group() {
+    fn audit_messages_round_trip_and_only_a_report_shows_an_old_release() {
         let sender = Identity { cluster: ClusterId(1), node: NodeId(2), storage: StorageId(3) };
         let round = Round { slot: Slot(5), nonce: 6 };
         let report = Report {
             digest: 7,
             is_stable: true,
             cost: Duration::from_millis(8),
-            strict: None,
+            strict: Strict { release: 1, digest: 2 },
             basis: None,
             rows: None,
         };
         let request = AuditMessage::Request { is_urgent: true };
-        for message in [
-            request,
-            AuditMessage::Start(round),
-            AuditMessage::Report(round, report),
-            Extension::Report(round, report.with_basis(true, false)).into(),
+        for (message, is_old) in [
+            (request, false),
+            (AuditMessage::Start(round), false),
+            (AuditMessage::PlainReport { cost: Duration::new(1, 8_999_983) }, false),
+            (Extension::Report(round, report.with_basis(true, false)).into(), false),
+            (AuditMessage::PlainReport { cost: report.cost }, true),
+            (Extension::Report(round, report).into(), true),
         ] {
+            assert_eq!(message.is_from_old_release(), is_old, "{message:?}");
             let frames = Outgoing::encode_audit(sender, GroupId(4), message.clone()).unwrap().to_frames();
             let frame = frames.iter().next().unwrap();
             assert!(frame.is_audit() && !frame.is_beat() && !frame.is_peer_message());
             assert_eq!((frame.prefix().group, frame.audit()), (NO_GROUP, Ok((GroupId(4), message))));
         }
+    }
+
+    #[test]
+    fn a_report_without_the_fields_that_the_last_release_has_added_is_read_and_recognized() {
+        #[derive(Serialize)]
+        struct OldReport {
+            digest: u64,
+            is_stable: bool,
+            cost: Duration,
+            strict: Option<Strict>,
+        }
+        #[derive(Serialize)]
+        enum OldExtension {
+            Report(Round, OldReport),
+        }
+        let strict = Some(Strict { release: 1, digest: 2 });
+        let report = OldReport { digest: 7, is_stable: true, cost: Duration::ZERO, strict };
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&OldExtension::Report(Round { slot: Slot(5), nonce: 6 }, report), &mut bytes)
+            .unwrap();
+        assert!(AuditMessage::Extension(ciborium::from_reader(&bytes[..]).unwrap()).is_from_old_release());
     }
 }

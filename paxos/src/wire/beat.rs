@@ -1,8 +1,8 @@
 //! Beats: heartbeats between nodes rather than replicas. They have their own frame kinds and belong to no
 //! group.
 //!
-//! A beat reuses the prefix's group field to advertise whether its sender accepts announcements. Release
-//! 0.1.0 writes 0 there and ignores the field.
+//! A beat reuses the prefix's group field to advertise that its sender accepts announcements. Release 0.2.6 sends and
+//! reads none otherwise.
 
 use alloc::format;
 
@@ -34,10 +34,6 @@ pub(super) struct BeatFrame {
 
 pub(super) const fn is_beat(kind: u8) -> bool {
     matches!(kind, BEAT | ANNOUNCING_BEAT)
-}
-
-pub(super) fn takes_announcements(prefix: Prefix) -> bool {
-    prefix.group == TAKES_ANNOUNCEMENTS
 }
 
 impl Field for Beat {
@@ -112,9 +108,7 @@ impl Outgoing {
         Self::encode_beat_frame(sender, BeatFrame { beat: *beat, announcement: None })
     }
 
-    /// Encodes a beat with an announcement. Send it only to peers that advertise support
-    /// ([`Frame::takes_announcements`](super::Frame::takes_announcements)); other peers drop the frame and
-    /// would consider this node silent.
+    /// Encodes a beat with an announcement.
     pub fn encode_announcing_beat(
         sender: Identity,
         beat: &Beat,
@@ -162,19 +156,12 @@ mod tests {
             };
             let frames = outgoing.unwrap().to_frames();
             let frame = frames.iter().next().unwrap();
-            assert!(frame.is_beat() && frame.takes_announcements() && frame.len() < 128, "{}", frame.len());
+            assert!(frame.is_beat() && frame.len() < 128, "{}", frame.len());
+            assert_eq!(frame.prefix().group, GroupId(1), "release 0.2.6 looks for this");
             assert_eq!((frame.prefix().from, frame.beat()), (NodeId(2), Ok(beat(echo))));
             assert_eq!(frame.announcement(), Ok(announcement));
             assert!(matches!(frame.message(), Err(WireError::UnknownKind(BEAT | ANNOUNCING_BEAT))));
         }
-    }
-
-    /// Release 0.1.0 expects exactly these bytes, and ignores the group field.
-    #[test]
-    fn a_plain_beat_has_the_encoding_of_the_first_release() {
-        let frame = Outgoing::encode_beat(SENDER, &beat(None)).unwrap().to_bytes();
-        let fields = [&[64][..], &7_u64.to_le_bytes(), &8_u64.to_le_bytes(), &[0]].concat();
-        assert_eq!(frame[super::super::PREFIX_BYTES..], fields);
     }
 
     #[test]

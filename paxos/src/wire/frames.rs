@@ -93,12 +93,6 @@ impl<'a> Frame<'a> {
         self.bytes.get(PREFIX_BYTES).copied().is_some_and(beat::is_beat)
     }
 
-    /// Whether the sender of this beat accepts [`announcement`](Self::announcement)s. Meaningless for other
-    /// frames.
-    pub fn takes_announcements(&self) -> bool {
-        beat::takes_announcements(self.prefix())
-    }
-
     /// Decodes the frame as a protocol message. Entries and commands are slices of the received bytes.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! What a node repeats to all its peers while there is anything to report.
 //!
-//! The prefix carries `NO_GROUP`, so releases before 0.2.4 drop the frame as addressed to an unknown group.
+//! The prefix carries `NO_GROUP`, as for peer messages.
 
 use alloc::vec::Vec;
 

@@ -1,7 +1,6 @@
 //! Peer messages: application data sent directly between nodes, bypassing all groups and logs.
 //!
-//! The prefix carries `NO_GROUP`, so release 0.1.0, which has no peer messages, drops the frame as addressed
-//! to an unknown group.
+//! The prefix carries `NO_GROUP`.
 
 use bytes::Bytes;
 

@@ -5,8 +5,7 @@
 //! endpoint = node u64, crc32c of its address u32
 //! ```
 //!
-//! The prefix names the sender of this hop. It carries `NO_GROUP`, so releases up to 0.2.1 count the frame as
-//! addressed to an unknown group.
+//! The prefix names the sender of this hop. It carries `NO_GROUP`.
 
 use bytes::Bytes;
 

@@ -4,8 +4,7 @@
 //! skip = kind 254, group u32, length u32, a `SkipMessage` in CBOR, the group's identity u64
 //! ```
 //!
-//! The prefix carries `NO_GROUP`, so releases up to 0.2.1 count the frame as addressed to an unknown group. The
-//! identity is missing if the sender has none yet or runs 0.2.2, which ignores it.
+//! The prefix carries `NO_GROUP`. The identity is missing if the sender has none yet.
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use paxos::{
+    Identity,
+    alarm::AlarmKind,
     peers::Announcement,
     service::{Error, Handle, IdempotencyKey, Machine, Origin, Replica},
+    wire::Frames,
 };
 use tokio::time::sleep;
 
@@ -56,18 +59,13 @@ async fn restart_as_service(cluster: &mut Cluster, id: u64) -> Handle<Words> {
     replica.handle()
 }
 
-/// A service in which the `old` nodes announce what release 0.2.4 does. Also returns the handle of node 1.
-async fn partly_upgraded(old: &[u64]) -> (Cluster, Handle<Words>) {
-    let mut cluster = Cluster::start().await;
-    let words = restart_as_service(&mut cluster, 1).await;
-    for node in [2, 3] {
-        restart_as_service(&mut cluster, node).await;
-    }
-    for node in old {
-        cluster.nodes[node].announce(&b"PSVC\x01\0\0\0"[..]).unwrap();
-    }
-    sleep(Duration::from_secs(5)).await;
-    (cluster, words)
+fn refused_by(cluster: &Cluster, node: u64) -> Vec<u64> {
+    let alarms = cluster.nodes[&node].alarms().list().into_iter();
+    let refusals = alarms.filter(|alarm| alarm.kind == AlarmKind::PeerTooOld);
+    refusals
+        .inspect(|alarm| assert!(alarm.text.contains("to 0.2.6 first")))
+        .map(|it| it.peer.unwrap().0)
+        .collect()
 }
 
 async fn call_with_key(words: Handle<Words>) -> Result<usize, Error> {
@@ -75,28 +73,77 @@ async fn call_with_key(words: Handle<Words>) -> Result<usize, Error> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idempotency_key_is_rejected_although_the_older_nodes_are_cut_off() {
-    let cases =
-        [(&[3][..], false, 3_000), (&[2, 3], false, 3_000), (&[3], true, 350), (&[2, 3], true, 3_000)];
-    for (old, restarts, millis) in cases {
-        let (mut cluster, mut words) = partly_upgraded(old).await;
-        old.iter().for_each(|node| cluster.network.cut_off(*node));
-        if restarts {
-            words = restart_as_service(&mut cluster, 1).await;
+async fn a_service_refuses_a_peer_before_the_last_release_until_it_is_upgraded() {
+    let cases: [(&str, &[u8], bool); 5] = [
+        ("0.2.2 to 0.2.4", b"PSVC\x01\0\0\0", true),
+        ("0.2.5", b"PSVC\x01\0\0\0\x01", true),
+        ("0.2.6", b"PSVC\x01\0\0\0\x01\x01", false),
+        ("plain sessions", b"", false),
+        ("a witness", b"{}", false),
+    ];
+    for (sender, metadata, is_refused) in cases {
+        let mut cluster = Cluster::start().await;
+        let words = restart_as_service(&mut cluster, 1).await;
+        for node in [2, 3] {
+            restart_as_service(&mut cluster, node).await;
         }
-        sleep(Duration::from_millis(millis)).await;
-        let call = tokio::spawn(call_with_key(words));
-        sleep(Duration::from_millis(millis)).await;
-        old.iter().for_each(|node| cluster.network.reconnect(*node));
-        let outcome = format!("{:?}", call.await.unwrap());
-        assert!(outcome.contains("upgrade node"), "{old:?}, restarts: {restarts}: {outcome}");
+        sleep(Duration::from_secs(5)).await;
+        cluster.nodes[&3].announce(metadata).unwrap();
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(refused_by(&cluster, 1), Vec::from_iter(is_refused.then_some(3)), "{sender}");
+        assert_eq!(cluster.nodes[&1].peers()[1].alive, Some(!is_refused), "{sender}");
+        assert_eq!(words.call(&"a".into()).await.unwrap(), 1);
+        cluster.crash(2).await;
+        assert_eq!(
+            words.call(&"b".into()).await.is_err(),
+            is_refused,
+            "{sender}: only an admitted peer votes"
+        );
+
+        restart_as_service(&mut cluster, 3).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(refused_by(&cluster, 1), [0; 0], "{sender}");
+        words.call(&"c".into()).await.unwrap();
     }
 }
 
+/// A digest report in a frame of kind 255, encoded by hand from the documented format.
+fn plain_report(sender: Identity, cost_nanos: u64) -> Frames {
+    let mut body = [sender.cluster.0, sender.node.0, sender.storage.0].map(u64::to_le_bytes).concat();
+    // No group in the prefix, the kind, the group, and the type.
+    body.extend([&[0xff; 5][..], &GROUP.0.to_le_bytes(), &[2]].concat());
+    // The slot, the nonce, the digest, and whether that is stable.
+    body.extend([0; 25]);
+    body.extend(cost_nanos.to_le_bytes());
+    let header = [11 + body.len() as u32, crc32c::crc32c(&body)].map(u32::to_le_bytes).concat();
+    Frames::verify([&b"Px\x02"[..], &header, &body].concat().into()).unwrap()
+}
+
 #[tokio::test(start_paused = true)]
-async fn an_idempotency_key_needs_only_a_majority_of_an_upgraded_cluster() {
-    let (mut cluster, words) = partly_upgraded(&[3]).await;
-    restart_as_service(&mut cluster, 3).await;
+async fn a_peer_that_announces_nothing_is_refused_at_a_report_of_a_release_before_the_last() {
+    let mut cluster = Cluster::start().await;
+    // Release 0.2.6 marks the cost of the copy that it sends of each report.
+    for (cost_nanos, refused) in [(999_983, &[][..]), (1_000, &[3])] {
+        sleep(Duration::from_secs(1)).await;
+        cluster.network.inject(1, plain_report(cluster.nodes[&3].identity(), cost_nanos));
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(refused_by(&cluster, 1), refused);
+        assert_eq!(cluster.nodes[&1].metrics().malformed_frames.get(), 0);
+    }
+    cluster.crash(3).await;
+    cluster.start_node(3).await;
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(refused_by(&cluster, 1), [0; 0]);
+    assert_eq!(cluster.nodes[&1].peers()[1].alive, Some(true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idempotency_key_needs_only_a_majority() {
+    let mut cluster = Cluster::start().await;
+    let words = restart_as_service(&mut cluster, 1).await;
+    for node in [2, 3] {
+        restart_as_service(&mut cluster, node).await;
+    }
     sleep(Duration::from_secs(5)).await;
     cluster.crash(3).await;
     sleep(Duration::from_secs(5)).await;

@@ -56,7 +56,6 @@ pub(super) struct Connection {
     pub(super) view: watch::Receiver<View>,
     max_request_bytes: usize,
     max_watch_bytes: usize,
-    /// 0 if the node takes no batches.
     max_batch_commands: usize,
     pub(super) keeps_order: bool,
     pub(super) takes_watches: bool,
@@ -156,11 +155,7 @@ impl Connection {
             view,
             max_request_bytes: welcome.max_request_bytes,
             max_watch_bytes: if config.pipes.is_some() { usize::MAX } else { MAX_WATCH_BYTES },
-            max_batch_commands: if welcome.takes_batches {
-                slots.saturating_mul(COMMANDS_PER_REQUEST)
-            } else {
-                0
-            },
+            max_batch_commands: slots.saturating_mul(COMMANDS_PER_REQUEST),
             keeps_order: welcome.keeps_order,
             takes_watches: welcome.takes_watches,
             watches,
@@ -310,6 +305,9 @@ async fn handshake_with(
     let (mut reader, mut writer) = framed(dial(config, address).await?, STALL_TIMEOUT);
     writer.send(&Hello { cluster: config.cluster, group: config.group }).await?;
     match reader.receive::<Result<Welcome, String>>(0).await? {
+        Ok(Welcome { takes_batches: false, .. }) => {
+            verdict::refused("the node runs a release before 0.2.6: upgrade all nodes to 0.2.6 first")
+        }
         Ok(Welcome { cluster: Some(id), .. }) if *config.reached.get_or_init(|| id) != id => {
             Err(HandshakeError::Refused(
                 "the node belongs to another cluster than before; after a restore, create a new client"

@@ -49,16 +49,16 @@ pub(super) struct Welcome {
     pub(super) max_response_bytes: usize,
     pub(super) max_requests_in_flight: usize,
     pub(super) view: View,
-    /// The real id, which differs from that in [`Hello`] if the client used an alias. Release 0.2.1 omits it.
+    /// The real id, which differs from that in [`Hello`] if the client used an alias.
     #[serde(default)]
     pub(super) cluster: Option<ClusterId>,
-    /// Whether the node accepts [`Request::ProposeAll`], as it does from release 0.2.4 on.
+    /// Always true. Without it, release 0.2.6 sends no [`Request::ProposeAll`], and this one refuses the node as too old.
     #[serde(default)]
     pub(super) takes_batches: bool,
-    /// Whether the node accepts [`Request::Watch`], as it does for a `Replica` from release 0.2.4 on.
+    /// Whether the node accepts [`Request::Watch`], as it does for a `Replica`.
     #[serde(default)]
     pub(super) takes_watches: bool,
-    /// See `Link::keeps_order`. True for a `Replica` from release 0.2.5 on.
+    /// See `Link::keeps_order`. True for a `Replica`.
     #[serde(default)]
     pub(super) keeps_order: bool,
 }

@@ -1,8 +1,8 @@
 //! The handshake between peers.
 //!
 //! ```text
-//! hello   = "PxHi", lowest version u8, highest version u8, lane u8, has run id u8, cluster u64, from u64, storage u64, to u64
-//! welcome = "PxOk", version u8, has run id u8, has password u8, 0, cluster u64, node u64
+//! hello   = "PxHi", lowest version u8, highest version u8, lane u8, 1, cluster u64, from u64, storage u64, to u64
+//! welcome = "PxOk", version u8, 1, has password u8, 0, cluster u64, node u64, run u64
 //! refusal = "PxNo", length u16, text
 //!
 //! question = "PxWh"
@@ -14,8 +14,7 @@
 //! caller that does not know the cluster yet sends the question instead of a hello; the connection ends after
 //! the answer.
 //!
-//! If both sides set `has run id`, the acceptor's [`RunId`] follows the welcome. The caller replies with its
-//! own, and is then admitted or refused:
+//! The caller replies to the welcome with its own [`RunId`], and is then admitted or refused:
 //!
 //! ```text
 //! caller  = run u64, flags u8 (1: owns its address, 2: a proof follows)
@@ -27,7 +26,10 @@
 //! messages before it. After an answer, a caller that needs a password from the other side gives one whose prologue is
 //! that answer. Release 0.2.6 neither gives nor takes proofs.
 //!
-//! Release 0.1.0 has no run ids and sends zero for the flag. Up to release 0.2.1, the answer has no storage id.
+//! Release 0.1.0 sends 0 for the 1, and the answer of a release up to 0.2.1 ends before the storage id. Both are refused.
+//! Otherwise, all releases up to 0.2.6 send the same handshake, so the node recognizes the older ones by their frames.
+
+use std::io;
 
 use bytes::{Buf, BufMut};
 use paxos::{ClusterId, Identity, NodeId, StorageId, transport::Lane, wire};
@@ -47,6 +49,7 @@ const HAS_RUN_ID: u8 = 1;
 const HAS_PASSWORD: u8 = 1;
 const OWNS_ADDRESS: u8 = 1;
 const PROOF_FOLLOWS: u8 = 2;
+const TOO_OLD: &str = "runs a release before 0.2.6: upgrade all nodes to 0.2.6 first";
 /// Without the magic.
 const HELLO_BYTES: usize = 36;
 /// The first byte of every TLS connection. No plaintext handshake starts with it.
@@ -73,11 +76,6 @@ impl RunId {
     pub(super) fn random() -> Self {
         Self(fastrand::u64(1..))
     }
-
-    /// Zero means absent.
-    fn from_wire(value: u64) -> Option<Self> {
-        (value > 0).then_some(Self(value))
-    }
 }
 
 /// The process at an address; see [`who_is_at`](super::who_is_at).
@@ -86,15 +84,15 @@ impl RunId {
 pub struct Answer {
     /// The node's introduction.
     pub introduction: Introduction,
-    /// The node's incarnation; `None` for release 0.1.0.
-    pub run: Option<RunId>,
-    storage: Option<StorageId>,
+    /// The node's incarnation.
+    pub run: RunId,
+    storage: StorageId,
 }
 
 impl Answer {
-    /// Whether the process is known to run on neither the disk `storage` nor a copy of it.
+    /// Whether the process runs on neither the disk `storage` nor a copy of it.
     pub(super) fn has_other_disk(&self, storage: StorageId) -> bool {
-        self.storage.is_some_and(|own| own != storage)
+        self.storage != storage
     }
 }
 
@@ -114,9 +112,8 @@ pub(super) struct Caller {
     pub(super) node: NodeId,
     pub(super) storage: StorageId,
     pub(super) lane: Lane,
-    /// `None` for release 0.1.0.
-    pub(super) run: Option<RunId>,
-    /// The caller has reached itself at its address in the membership. Assumed for release 0.1.0.
+    pub(super) run: RunId,
+    /// The caller has reached itself at its address in the membership.
     pub(super) owns_address: bool,
     /// The key that the caller has proven.
     pub(super) key: Key,
@@ -129,7 +126,7 @@ pub(super) async fn call(
     keyring: &Keyring,
     to: NodeId,
     lane: Lane,
-) -> Result<(Option<RunId>, Proof), HandshakeError> {
+) -> Result<(RunId, Proof), HandshakeError> {
     let mut hello = Vec::with_capacity(HELLO.len() + HELLO_BYTES);
     hello.put_slice(HELLO);
     hello.put_slice(&[wire::VERSION, wire::VERSION, lane as u8, HAS_RUN_ID]);
@@ -159,7 +156,7 @@ pub(super) async fn call(
         return refused(format!("node {node} answered where node {to} was expected: check the addresses"));
     }
     if !has_run_id {
-        return Ok((None, Proof::absent(keyring)?));
+        return refused(format!("it {TOO_OLD}"));
     }
     let reached = stream.read_u64_le().await?;
     let mut own = Vec::with_capacity(9);
@@ -175,7 +172,7 @@ pub(super) async fn call(
         proof
     };
     expect_welcome(stream, to).await?;
-    Ok((RunId::from_wire(reached), proof))
+    Ok((RunId(reached), proof))
 }
 
 async fn expect_welcome(stream: &mut Stream, to: NodeId) -> Result<(), HandshakeError> {
@@ -191,13 +188,20 @@ pub(super) async fn ask(stream: &mut Stream, keyring: &Keyring) -> Result<Answer
     let length = usize::from(stream.read_u16_le().await?);
     let mut text = vec![0; length.min(MAX_INTRODUCTION_BYTES)];
     stream.read_exact(&mut text).await?;
-    // Release 0.1.0 sends no run id.
-    let run = stream.read_u64_le().await.ok().and_then(RunId::from_wire);
-    let storage = stream.read_u64_le().await.ok().map(StorageId);
+    let mut ids = [0; 16];
+    match stream.read_exact(&mut ids).await {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            return refused(format!("it {TOO_OLD}"));
+        }
+        read => read?,
+    };
+    let mut ids = &ids[..];
+    let run = RunId(ids.get_u64_le());
+    let storage = StorageId(ids.get_u64_le());
     // The introduction names the address to which a joining node sends its password.
     if !keyring.accepts(Key::NONE) {
-        match (run, storage, stream.read_u8().await) {
-            (Some(run), Some(storage), Ok(HAS_PASSWORD)) => {
+        match stream.read_u8().await {
+            Ok(HAS_PASSWORD) => {
                 let answer = encode_answer(Identity { cluster, node, storage }, run, &text);
                 proof::offer(stream, keyring, &answer).await?
             }
@@ -261,31 +265,28 @@ async fn receive(
         introduce(stream, me, keyring, introduction).await?;
         return Ok(None);
     };
-    let (mut caller, has_run_id) = parse_hello(&hello, me.identity)?;
+    let (Identity { cluster, node, storage }, lane) = parse_hello(&hello, me.identity)?;
     let has_password = u8::from(keyring.has_password()) * HAS_PASSWORD;
     let mut welcome = Vec::with_capacity(32);
     welcome.put_slice(WELCOME);
-    welcome.put_slice(&[wire::VERSION, if has_run_id { HAS_RUN_ID } else { 0 }, has_password, 0]);
+    welcome.put_slice(&[wire::VERSION, HAS_RUN_ID, has_password, 0]);
     welcome.put_u64_le(me.identity.cluster.0);
     welcome.put_u64_le(me.identity.node.0);
-    let mut proven = None;
-    if has_run_id {
-        welcome.put_u64_le(me.run.0);
-        stream.write_all(&welcome).await?;
-        let run = stream.read_u64_le().await?;
-        let flags = stream.read_u8().await?;
-        caller.run = RunId::from_wire(run);
-        caller.owns_address = flags & OWNS_ADDRESS > 0;
-        if flags & PROOF_FOLLOWS > 0 {
-            let prologue = [&HELLO[..], &hello, &welcome, &run.to_le_bytes(), &[flags]].concat();
-            proven = Some(proof::check(stream, keyring, &prologue).await);
-        }
-        welcome.truncate(WELCOME.len());
-    }
-    let key = proven.unwrap_or_else(|| proof::waive(keyring));
-    caller.key = key.inspect_err(|_| keyring.set_refused_caller(caller.node))?;
-    verify_caller(caller).await.map_err(HandshakeError::Refused)?;
+    welcome.put_u64_le(me.run.0);
     stream.write_all(&welcome).await?;
+    let run = stream.read_u64_le().await?;
+    let flags = stream.read_u8().await?;
+    let key = if flags & PROOF_FOLLOWS > 0 {
+        let prologue = [&HELLO[..], &hello, &welcome, &run.to_le_bytes(), &[flags]].concat();
+        proof::check(stream, keyring, &prologue).await
+    } else {
+        proof::waive(keyring)
+    };
+    let key = key.inspect_err(|_| keyring.set_refused_caller(node))?;
+    let owns_address = flags & OWNS_ADDRESS > 0;
+    let caller = Caller { cluster, node, storage, lane, run: RunId(run), owns_address, key };
+    verify_caller(caller).await.map_err(HandshakeError::Refused)?;
+    stream.write_all(WELCOME).await?;
     Ok(Some(caller))
 }
 
@@ -307,8 +308,8 @@ async fn read_hello(stream: &mut Stream) -> Result<Option<[u8; HELLO_BYTES]>, Ha
     Ok(Some(hello))
 }
 
-/// Returns the caller, and whether it sends a run id.
-fn parse_hello(hello: &[u8; HELLO_BYTES], me: Identity) -> Result<(Caller, bool), HandshakeError> {
+/// Returns the caller and its lane.
+fn parse_hello(hello: &[u8; HELLO_BYTES], me: Identity) -> Result<(Identity, Lane), HandshakeError> {
     let mut hello = &hello[..];
     let lowest = hello.get_u8();
     let highest = hello.get_u8();
@@ -339,5 +340,8 @@ fn parse_hello(hello: &[u8; HELLO_BYTES], me: Identity) -> Result<(Caller, bool)
     let Some(lane) = Lane::ALL.into_iter().find(|known| *known as u8 == lane) else {
         return refused(format!("the caller wants lane {lane}, which this node does not know"));
     };
-    Ok((Caller { cluster, node, storage, lane, run: None, owns_address: true, key: Key::NONE }, has_run_id))
+    if !has_run_id {
+        return refused(format!("node {node} {TOO_OLD}"));
+    }
+    Ok((Identity { cluster, node, storage }, lane))
 }

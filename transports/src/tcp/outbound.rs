@@ -20,7 +20,7 @@ use super::{
     Stream,
     handshake::{self, RunId},
     queue::Written,
-    shared::{PeerState, Reached, Shared},
+    shared::{PeerState, Shared},
     silence::{Activity, keepalive_interval},
 };
 use crate::socket::{Backoff, keyring::PeerPassword, proof::Proof, verdict::HandshakeError};
@@ -59,11 +59,11 @@ pub(super) async fn keep_connected(
                 info!(node = %peer.node, address = %target, "connected");
                 last_failure.clear();
                 let since = Instant::now();
-                peer.set_reached(Reached::Run(run));
+                peer.set_reached(Some(run));
                 shared.identities.request_reverification();
                 let why = use_connection(&shared, &peer, &inbox, &mut address, &target, streams, proof).await;
                 keyring.set_peer(peer.node, None);
-                peer.set_reached(Reached::Nobody);
+                peer.set_reached(None);
                 let Some(why) = why else {
                     return;
                 };
@@ -95,7 +95,7 @@ async fn dial(
     peer: &PeerState,
     inbox: &Inbox,
     address: &str,
-) -> Result<([Stream; 2], Option<RunId>, Proof), HandshakeError> {
+) -> Result<([Stream; 2], RunId, Proof), HandshakeError> {
     let limit = shared.config.handshake_timeout;
     let lane = async |lane| {
         let me = shared.identities.me(inbox.identity);

@@ -39,19 +39,11 @@ pub(super) struct PeerState {
     pub(super) has_called: Notify,
     lanes: [LaneQueue; 2],
     address: watch::Sender<Option<String>>,
-    reached: Mutex<Reached>,
+    /// The process at the other end of the outgoing connections.
+    reached: Mutex<Option<RunId>>,
     /// The run id that was found when this node last called the peer's address back to verify a caller.
     found: Mutex<Option<RunId>>,
     has_task: AtomicBool,
-}
-
-/// The process at the other end of the outgoing connections.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Reached {
-    #[default]
-    Nobody,
-    /// The run id is `None` for release 0.1.0.
-    Run(Option<RunId>),
 }
 
 impl PeerState {
@@ -87,21 +79,17 @@ impl PeerState {
         self.address.subscribe()
     }
 
-    fn reached(&self) -> Reached {
-        *locked(&self.reached)
-    }
-
-    pub(super) fn set_reached(&self, reached: Reached) {
+    pub(super) fn set_reached(&self, reached: Option<RunId>) {
         *locked(&self.reached) = reached;
-        if reached != Reached::Nobody {
+        if reached.is_some() {
             // That verification call may have reached an earlier process, so forget its result.
             self.set_found(None);
         }
     }
 
     /// Whether `run` is already verified as this peer.
-    pub(super) fn is_verified_as(&self, run: Option<RunId>) -> bool {
-        self.reached() == Reached::Run(run) || (run.is_some() && *locked(&self.found) == run)
+    pub(super) fn is_verified_as(&self, run: RunId) -> bool {
+        *locked(&self.reached) == Some(run) || *locked(&self.found) == Some(run)
     }
 
     pub(super) fn set_found(&self, run: Option<RunId>) {
@@ -115,7 +103,7 @@ impl PeerState {
             }
             let refusal = if address.is_some() { SendError::NotConnected } else { SendError::UnknownPeer };
             self.refuse(refusal);
-            self.set_reached(Reached::Nobody);
+            self.set_reached(None);
             self.set_found(None);
             *now = address.map(str::to_owned);
             true

@@ -55,7 +55,7 @@ impl Shared {
         };
         match called_back.ok().filter(is_node) {
             Some(answer) if answer.run == caller.run => {
-                peer.set_found(caller.run);
+                peer.set_found(Some(caller.run));
                 Ok(())
             }
             Some(answer) if answer.has_other_disk(caller.storage) => Err(format!(
@@ -95,7 +95,7 @@ impl Shared {
                     && !answer.has_other_disk(own.storage)
             });
             match answer {
-                Some(answer) if answer.run == Some(self.identities.run) => {
+                Some(answer) if answer.run == self.identities.run => {
                     self.identities.owns_address.store(true, Ordering::Relaxed);
                     if own_address.changed().await.is_err() {
                         return;

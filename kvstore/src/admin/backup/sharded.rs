@@ -50,7 +50,6 @@ pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Re
                 if next_wait <= Instant::now() {
                     next_wait = Instant::now() + WAIT_INTERVAL;
                     for (other, _) in &mut waiting {
-                        // A node of release 0.2.5 replies with an error, and needs no reminder.
                         other.call(&[b"KV.BACKUP", b"WAIT"]).await.map_err(interrupted)?;
                     }
                 }

@@ -30,7 +30,7 @@ impl Info {
 
     /// `None` if the server has no memory limit.
     pub(super) fn memory(&self) -> Option<Memory> {
-        // Another node may have a lower limit than the one that answers. Release 0.2.1 does not report that.
+        // Another node may have a lower limit than the one that answers.
         let limit = self.number("kvstore_effective_maxmemory").or(self.number("maxmemory"));
         Some(Memory {
             used: self.number("used_memory")?,

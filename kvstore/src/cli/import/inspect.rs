@@ -17,11 +17,6 @@ pub(super) struct Stored {
     pub(super) bytes: u64,
 }
 
-/// The target runs a release that has none of these subcommands.
-#[derive(Debug, thiserror::Error)]
-#[error("the target cannot be compared with the source; that needs kvstore 0.2.2 or later on all nodes")]
-pub(super) struct Unsupported;
-
 /// The fingerprint of each key that exists. Hash fields that expire by `horizon` do not count.
 pub(super) async fn fingerprints(
     target: &mut Target<'_>,
@@ -65,7 +60,7 @@ async fn call(target: &mut Target<'_>, subcommand: &str, database: u64, args: &[
     let head = ["KV.IMPORT", subcommand, &database].map(str::as_bytes);
     target.ask(&[&head[..], args].concat()).await.map_err(|error| {
         if error.starts_with("ERR unknown") {
-            Unsupported.into()
+            anyhow!("the target must be kvstore 0.2.6 or later: {error}")
         } else {
             anyhow!("the target failed: {error}")
         }

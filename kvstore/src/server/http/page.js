@@ -14,12 +14,9 @@ td.command { width: 100%; min-width: 260px; white-space: normal; word-break: bre
 document.querySelector("main").append(element("h2", "Slow log"),
   element("div", element("table", [], { id: "slow" }), { class: "scroll" }), element("p", [], { id: "slow-note", hidden: "" }));
 
-const charts = (history, reports) => {
-  // Releases before 0.2.1 do not announce their load, so it is added from their reports.
-  const older = reports.filter((report) => /^0\.(1\.|2\.0$)/.test(report.version));
-  const ofOlder = (at, field) => older.map((report) => report.traffic.at(at - history.length)?.[field] ?? 0);
-  const total = (field) => history.map((load, at) => ofOlder(at, field).reduce((sum, rate) => sum + rate, load[field]));
-  const latency = history.map((load, at) => Math.max(load.p99_micros / 1000, ...ofOlder(at, "p99_ms")) || null);
+const charts = (history) => {
+  const total = (field) => history.map((load) => load[field]);
+  const latency = history.map((load) => load.p99_micros / 1000 || null);
   const hitRate = history.map(({ hits, misses }) => hits + misses ? hits / (hits + misses) : null);
   return [chart("Reads per second", total("reads"), count, "--reads"), chart("Writes per second", total("writes"), count, "--writes"),
     chart("Hit rate", hitRate, percent, "--good", 1), chart("Latency, 99th percentile", latency, millis, "--soft")];

@@ -1,7 +1,7 @@
 //! Detects that messages from another node are missing.
 //!
 //! The messages of one node arrive in order, so at each [`Checkpoint`] this node must have received as many
-//! as the sender has published. Nodes before 0.2.2 send no checkpoints, and their losses go unnoticed.
+//! as the sender has published.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -12,7 +12,7 @@
 //! Messages about a skip are also answered for a replica that has halted, so instead of its screen they pass
 //! [`belongs_to_group`].
 //!
-//! All are pure, and work with peers of earlier releases.
+//! All are pure.
 //!
 //! # Rules
 //!
@@ -38,7 +38,6 @@
 //! - If all initial members are empty, and there are several, they bootstrap again beside any members that were added later.
 //! - A group has no identity for up to one election timeout after its first election, and never without
 //!   `core::Config::pin_storages`.
-//! - Nodes of earlier releases preserve the identity, but do not check it.
 //! - A copy of a disk has the identity of the original: see `Node::duplicates`.
 //! - Clients check only the cluster id.
 //! - A follower's messages name a ballot, and two bootstraps can use the same one. A node that is bootstrapped

@@ -199,16 +199,11 @@ impl Base {
 
     /// Answers a message from an excluded peer, so that the peer reaches the same conclusion.
     pub(super) fn answer_excluded(&mut self, peer: AcceptorId, message: &Message) {
-        match (message, self.observer.lost_by(peer)) {
-            // Releases before 0.2.2 ignore evidence, but understand this.
-            (Message::HeartbeatReply { ballot, pulse }, Some(lost)) if self.leader() == Some(*ballot) => {
-                let ballot = *ballot;
-                let incarnation = pulse.life.incarnation;
-                self.send(peer.0, Message::RolledBack { ballot, incarnation, lost });
-                self.send_evidence(peer.0);
-            }
-            _ if message.is_reply() => {}
-            _ => self.send_evidence(peer.0),
+        // A follower sends its leader nothing but replies.
+        let follows =
+            matches!(message, Message::HeartbeatReply { ballot, .. } if self.leader() == Some(*ballot));
+        if !message.is_reply() || (follows && self.observer.lost_by(peer).is_some()) {
+            self.send_evidence(peer.0);
         }
     }
 }

@@ -45,10 +45,6 @@
 //! | It did not take over when asked, or its disk was too slow for that. | 4 s |
 //! | It has returned after a restart or a silence, or it handed over with a stalled disk. | 10 s |
 //! | It handed over because it was slow. This does not affect rule 3. | 1 minute |
-//!
-//! **Earlier releases** answer no surveys, so only rule 1 and requests move leadership to such a node. While it
-//! leads, it applies its own rules for priorities and balance. Leadership therefore does not bounce between
-//! releases during a rolling upgrade, and priorities and balance are restored when the upgrade is complete.
 
 mod handover;
 mod pace;

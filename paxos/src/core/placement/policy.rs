@@ -292,13 +292,11 @@ impl Policy {
 
     /// The best voter that has a quorum without the leader. Penalties only order the candidates.
     fn rescuer(&self, view: &View<'_>) -> Option<NodeId> {
-        let mut rivals = self.eligible(&view.voters);
-        let proven = rivals.clone().filter(|(_, rival)| rival.passed == Some(Trial::WithoutLeader));
+        let proven =
+            self.eligible(&view.voters).filter(|(_, rival)| rival.passed == Some(Trial::WithoutLeader));
         let best =
             proven.max_by_key(|(it, rival)| (!view.has_failed(it), it.priority, Reverse(rival.latency)));
-        // A voter of an earlier release neither reports nor answers pings, so there may never be a proof.
-        let is_unprovable = rivals.any(|(_, rival)| rival.is_mute(view.now, view.config));
-        best.map(|(voter, _)| voter.node).or_else(|| view.best_successor().filter(|_| is_unprovable))
+        best.map(|(voter, _)| voter.node)
     }
 
     /// Applies the rules for a healthy leader, in their order.

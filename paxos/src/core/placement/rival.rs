@@ -92,8 +92,8 @@ pub(super) struct Rival {
 }
 
 impl Rival {
-    /// Whether it leaves surveys unanswered, as releases before 0.2.2 do.
-    pub(super) fn is_mute(&self, now: Time, config: &Config) -> bool {
+    /// Whether it leaves surveys unanswered.
+    fn is_mute(&self, now: Time, config: &Config) -> bool {
         self.unanswered_since.is_some_and(|since| now.since(since) >= config.election_timeout * 2)
     }
 

@@ -9,8 +9,6 @@ pub(super) enum Relation {
     Equal,
     /// The digests differ, but the other release may only serialize the same state differently.
     OtherRelease,
-    /// The digests differ, and one node is too old to name its release.
-    Suspect,
     /// One of the states is wrong.
     Diverged,
 }
@@ -38,12 +36,10 @@ pub(super) enum Coverage {
 impl Depth {
     /// That of two reports that are [equal](Relation::Equal). Equal strict digests count across releases too.
     pub(super) fn of_match(one: &Report, other: &Report, coverage: Coverage) -> Self {
-        let Some((one, other)) = one.strict.zip(other.strict) else {
-            // Releases up to 0.2.4 can compare no more.
-            return Self::Whole;
-        };
         match coverage {
-            Coverage::Scan | Coverage::CompleteDigest if one.digest == other.digest => Self::Exact,
+            Coverage::Scan | Coverage::CompleteDigest if one.strict.digest == other.strict.digest => {
+                Self::Exact
+            }
             Coverage::CompleteDigest => Self::Whole,
             Coverage::Scan | Coverage::IncompleteDigest => Self::Digest,
         }
@@ -70,17 +66,18 @@ impl Relation {
         if is_same_release(one, other) {
             return if is_equal && one.strict == other.strict { Self::Equal } else { Self::Diverged };
         }
-        match one.strict.and(other.strict) {
-            _ if is_equal => Self::Equal,
-            _ if one.is_stable() && other.is_stable() => Self::Diverged,
-            Some(_) => Self::OtherRelease,
-            None => Self::Suspect,
+        if is_equal {
+            Self::Equal
+        } else if one.is_stable() && other.is_stable() {
+            Self::Diverged
+        } else {
+            Self::OtherRelease
         }
     }
 }
 
 pub(super) fn is_same_release(one: &Report, other: &Report) -> bool {
-    one.strict.zip(other.strict).is_some_and(|(one, other)| one.release == other.release)
+    one.strict.release == other.strict.release
 }
 
 #[cfg(test)]
@@ -91,30 +88,24 @@ mod tests {
     #[test]
     fn only_the_same_release_or_stable_digests_prove_a_divergence() {
         for (digest, strict, unstable, stable) in [
-            (0, Some((0, 0)), Equal, Equal),
-            (0, Some((0, 1)), Diverged, Diverged),
-            (1, Some((0, 0)), Diverged, Diverged),
-            (0, Some((1, 1)), Equal, Equal),
-            (1, Some((1, 1)), OtherRelease, Diverged),
-            (0, None, Equal, Equal),
-            (1, None, Suspect, Diverged),
+            (0, (0, 0), Equal, Equal),
+            (0, (0, 1), Diverged, Diverged),
+            (1, (0, 0), Diverged, Diverged),
+            (0, (1, 1), Equal, Equal),
+            (1, (1, 1), OtherRelease, Diverged),
         ] {
             let found = [false, true].map(|is_stable| {
                 let own = Report {
                     digest: 0,
                     is_stable,
                     cost: core::time::Duration::ZERO,
-                    strict: Some(Strict { release: 0, digest: 0 }),
+                    strict: Strict { release: 0, digest: 0 },
                     basis: None,
                     rows: None,
                 };
                 Relation::of(
                     &own,
-                    &Report {
-                        digest,
-                        strict: strict.map(|(release, digest)| Strict { release, digest }),
-                        ..own
-                    },
+                    &Report { digest, strict: Strict { release: strict.0, digest: strict.1 }, ..own },
                 )
             });
             assert_eq!(found, [unstable, stable], "{digest} {strict:?}");

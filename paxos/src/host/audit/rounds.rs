@@ -283,12 +283,11 @@ impl Rounds {
             return Vec::new();
         }
         // This replica may have missed the round, so its release is remembered.
-        let release_of = |report: &Report| report.strict.map(|strict| strict.release);
         if from == self.own {
-            self.release = release_of(&report);
+            self.release = Some(report.strict.release);
         }
-        let release = self.release.or_else(|| release_of(&report));
-        if !round.is_full() && reports.values().any(|(_, it)| release_of(it) != release) {
+        let release = self.release.unwrap_or(report.strict.release);
+        if !round.is_full() && reports.values().any(|(_, it)| it.strict.release != release) {
             let slowest = reports.values().map(|(_, it)| it.cost).max().unwrap_or_default();
             let pause = slowest.saturating_mul(ROLLOUT_COST_FACTOR).max(INTERVAL);
             self.affordable_at = self.affordable_at.min(now.plus(pause));
@@ -389,7 +388,7 @@ mod tests {
     }
 
     fn report(digest: u64, release: u64, seconds: u64) -> Report {
-        let strict = Some(Strict { release, digest });
+        let strict = Strict { release, digest };
         Report {
             digest,
             is_stable: false,

@@ -31,6 +31,7 @@ impl Seekers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::audit::Strict;
 
     #[test]
     fn a_report_without_a_status_is_outvoted_while_its_sender_seeks() {
@@ -39,7 +40,7 @@ mod tests {
             digest: 0,
             is_stable: false,
             cost: Duration::ZERO,
-            strict: None,
+            strict: Strict { release: 0, digest: 0 },
             basis: None,
             rows: None,
         };

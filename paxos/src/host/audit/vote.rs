@@ -222,7 +222,7 @@ mod tests {
     use crate::wire::audit::Strict;
 
     /// Parses reports such as `a1 b1+ b2^`, for nodes 1, 2 and so on: the state, the release, and `+` after an
-    /// agreement, `^` from the start, `?` from release 0.2.5, `!` with a digest that is not stable, `~` with another
+    /// agreement, `^` from the start, `!` with a digest that is not stable, `~` with another
     /// strict digest, `o` if it was outvoted, `d` if it is disputed, or `x` from a disk that is not admitted. `-` is a
     /// silent voter, `.` one that is down, and `w` a witness. A node after `|` is a learner.
     fn with_tally<T>(own: u64, nodes: &str, look: impl Fn(Tally<'_>) -> T) -> T {
@@ -230,7 +230,7 @@ mod tests {
             let [state, release, ..] = *text.as_bytes() else { return None };
             let digest = state.into();
             let strict =
-                Some(Strict { release: release.into(), digest: 2 * digest + u64::from(text.contains('~')) });
+                Strict { release: release.into(), digest: 2 * digest + u64::from(text.contains('~')) };
             let is_stable = !text.contains('!');
             let plain = Report { digest, is_stable, cost: Duration::ZERO, strict, basis: None, rows: None };
             let status = match text {
@@ -239,10 +239,7 @@ mod tests {
                 _ => Status::Undisputed,
             };
             let signed = plain.with_basis(text.contains('+'), text.contains('^')).or_status(status);
-            Some((
-                StorageId(1 + u64::from(text.contains('x'))),
-                if text.contains('?') { plain } else { signed },
-            ))
+            Some((StorageId(1 + u64::from(text.contains('x'))), signed))
         };
         let voters = nodes.split('|').next().unwrap().split_whitespace().count() as u64;
         let nodes = (1..).map(NodeId).zip(nodes.split([' ', '|']).filter(|text| !text.is_empty()));
@@ -279,7 +276,6 @@ mod tests {
             ("a2 b2 b2", "Outvoted", "the faulty release has reached all nodes"),
             ("a2 b2^ b2^", "Outvoted", "likewise, and nodes 2 and 3 have replayed the log with it"),
             ("a2 b1+ b1+", "Outvoted", "the first node of a rollout"),
-            ("a2^ b1? b1?", "Outvoted", "the first node of an upgrade from 0.2.5"),
             ("a2! b1+! b1+!", "Outvoted", "the first node of a rollout, without stable digests"),
             ("a1+ b1+ b1+x", "Outvoted", "the third disk is not admitted"),
             ("a1+ b1+ b1+ w w", "Outvoted", "two replicas are no quorum of five"),

@@ -97,7 +97,7 @@ fn objection(vote: Option<Vote>) -> Option<String> {
         }
         Some(Vote::Applying) => "is still applying the command: restart it until it pauses".into(),
         Some(Vote::Unable(why)) => format!("cannot confirm: {why}"),
-        None => "did not answer: start it and its replica of the group, with release 0.2.2 or later".into(),
+        None => "did not answer: start it and its replica of the group".into(),
     })
 }
 

@@ -34,7 +34,7 @@ pub(super) enum Decision {
 pub(super) struct Situation<'a> {
     pub(super) own: NodeId,
     pub(super) interpreter: &'a Interpreter,
-    /// Includes this replica. Releases up to 0.2.4 report none.
+    /// Includes this replica.
     pub(super) standings: BTreeMap<NodeId, Standing>,
     pub(super) members: &'a Membership,
     pub(super) leader: Option<NodeId>,

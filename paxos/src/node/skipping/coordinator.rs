@@ -61,8 +61,8 @@ impl Group {
     ///
     /// The other commands in the slot are applied. A caller that still waits, or retries in its session
     /// (`paxos::sessions`), gets `ProposeError::Skipped`. The decision is permanent: it reaches every replica that
-    /// joins or returns, and an offline replay (`paxos::replay`) follows it. From then on, all members need release
-    /// 0.2.2 or later. A skip does not fix the bug, so stop the client that sent the command first.
+    /// joins or returns, and an offline replay (`paxos::replay`) follows it.
+    /// A skip does not fix the bug, so stop the client that sent the command first.
     pub async fn skip(&self, command: &ApplyCommand, force: bool) -> Result<(), SkipError> {
         let group = &self.0;
         let membership = group.membership.borrow().clone();

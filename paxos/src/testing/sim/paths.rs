@@ -77,7 +77,7 @@ paths! {
 pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
     match path {
         "JobKind::SaveCheckpoint" | "JobKind::RemoveSnapshots" => is_on_disk,
-        // A peer's evidence almost always reaches a rolled-back voter before its leader sends this.
+        // Only release 0.2.6 sends it.
         "Message::RolledBack" => false,
         // Simulated nodes scrub only their logs, never create a group again, and have no slow queries.
         path if ["Event::SnapshotLost", "Notice::Tombstone", "Answer::ReadersBusy"].contains(&path) => false,

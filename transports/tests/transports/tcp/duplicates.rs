@@ -118,24 +118,12 @@ async fn free_address() -> String {
 }
 
 #[tokio::test]
-async fn a_caller_of_the_first_release_is_not_mistaken_for_an_upgraded_node() {
-    let (mut one, mut two) = two_nodes(|_| {}).await;
-    let mut copy = TcpStream::connect(one.tcp.local_addr()).await.unwrap();
-    copy.write_all(&hello(wire::VERSION, 0, CLUSTER, 2, 1)).await.unwrap();
-    let refusal = everything_from(&mut copy).await;
-    assert!(refusal.starts_with(b"PxNo"), "{refusal:?}");
-    assert_eq!(one.doubles(), [2]);
-    undisturbed(&mut one, &mut two).await;
-}
-
-#[tokio::test]
 async fn run_ids_show_whether_two_addresses_lead_to_one_process() {
     let one = start(1, "127.0.0.1:0").await;
     let other = start(1, "127.0.0.1:0").await;
     let run = async |address: String| tcp::who_is_at(&address, TIMEOUT).await.unwrap().run;
     let port = one.tcp.local_addr().port();
     let found = run(one.address()).await;
-    assert!(found.is_some());
     assert_eq!(run(format!("localhost:{port}")).await, found);
     assert_ne!(run(other.address()).await, found);
 }

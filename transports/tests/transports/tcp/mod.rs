@@ -159,12 +159,22 @@ async fn undisturbed(one: &mut Node, two: &mut Node) {
 /// A caller's hello, encoded by hand from the documented format.
 fn hello(version: u8, lane: u8, cluster: ClusterId, from: u64, to: u64) -> Vec<u8> {
     let mut hello = b"PxHi".to_vec();
-    hello.extend_from_slice(&[version, version, lane, 0]);
+    hello.extend_from_slice(&[version, version, lane, 1]);
     for word in [cluster.0, from, from + 100, to] {
         hello.extend_from_slice(&word.to_le_bytes());
     }
     hello
 }
+
+/// The hello of node 9 to node 2, as release 0.1.0 sends it. All later releases up to 0.2.6 send a [`hello`].
+const FIRST_HELLO: &[u8] =
+    b"PxHi\x02\x02\0\0\x07\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0m\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0";
+
+/// What a caller without a password sends after the welcome: its run id, and that it owns its address.
+const RUN: &[u8] = b"\x01\0\0\0\0\0\0\0\x01";
+
+/// The welcome of node 2 with its run id, and its verdict.
+const WELCOME: &[u8] = b"PxOk\x02\x01\0\0\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0PxOk";
 
 /// Reads until the other side closes.
 async fn everything_from(stream: &mut TcpStream) -> Vec<u8> {
@@ -177,10 +187,10 @@ async fn everything_from(stream: &mut TcpStream) -> Vec<u8> {
 /// A connection of a caller that passed the handshake as node 9.
 async fn caller(to: &Node) -> TcpStream {
     let mut stream = TcpStream::connect(to.tcp.local_addr()).await.unwrap();
-    stream.write_all(&hello(wire::VERSION, 0, CLUSTER, 9, to.id.0)).await.unwrap();
-    let mut welcome = [0; 24];
+    stream.write_all(&[&hello(wire::VERSION, 0, CLUSTER, 9, to.id.0), RUN].concat()).await.unwrap();
+    let mut welcome = [0; WELCOME.len()];
     stream.read_exact(&mut welcome).await.unwrap();
-    assert_eq!(&welcome[..4], b"PxOk");
+    assert!(welcome.starts_with(b"PxOk\x02\x01") && welcome.ends_with(b"PxOk"), "{welcome:?}");
     stream
 }
 
@@ -197,7 +207,8 @@ async fn invalid_callers_are_refused_with_a_reason_and_do_not_affect_peers() {
         ),
         (hello(wire::VERSION + 1, 0, CLUSTER, 9, 2), "protocol versions 3 to 3, this node 2"),
         (hello(wire::VERSION, 0, CLUSTER, 9, 3), "expects node 3, but this is node 2"),
-        (hello(wire::VERSION, 0, CLUSTER, 2, 2), "claims to be node 2"),
+        ([&hello(wire::VERSION, 0, CLUSTER, 2, 2), RUN].concat(), "claims to be node 2"),
+        (FIRST_HELLO.to_vec(), "node 9 runs a release before 0.2.6: upgrade all nodes to 0.2.6 first"),
         (hello(wire::VERSION, 9, CLUSTER, 9, 2), "wants lane 9"),
     ];
     for (count, (words, expected)) in strangers.into_iter().enumerate() {
@@ -207,7 +218,7 @@ async fn invalid_callers_are_refused_with_a_reason_and_do_not_affect_peers() {
         // Unread bytes after the hello may reset the connection before the refusal arrives.
         if words.starts_with(b"PxHi") {
             let answer = String::from_utf8_lossy(&answer);
-            assert!(answer.starts_with("PxNo") && answer.contains(expected), "{answer}");
+            assert!(answer.split_once("PxNo").is_some_and(|(_, why)| why.contains(expected)), "{answer}");
         }
         two.has_refused(count as u64 + 1).await;
         undisturbed(&mut one, &mut two).await;
@@ -254,6 +265,23 @@ async fn anyone_can_request_the_introduction() {
     let address = nobody.local_addr().unwrap().to_string();
     let unanswered = tcp::introduction(&address, Duration::from_millis(50)).await;
     assert_eq!(unanswered.unwrap_err().kind(), std::io::ErrorKind::TimedOut);
+}
+
+#[tokio::test]
+async fn the_introduction_of_an_old_release_is_refused_with_advice() {
+    let old = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = old.local_addr().unwrap().to_string();
+    // Release 0.1.0 ends with the text, 0.2.0 and 0.2.1 with a run id, and later ones with a storage id.
+    for (ids, is_refused) in [(&[][..], true), (&[1; 8], true), (&[1; 16], false)] {
+        let answer = async {
+            let (mut stream, _) = old.accept().await.unwrap();
+            stream.read_exact(&mut [0; 4]).await.unwrap();
+            stream.write_all(&[b"PxMe\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\0", ids].concat()).await.unwrap();
+        };
+        let (received, ()) = tokio::join!(tcp::introduction(&address, TIMEOUT), answer);
+        let advises = received.err().map(|error| error.to_string().contains("to 0.2.6 first"));
+        assert_eq!(advises, is_refused.then_some(true));
+    }
 }
 
 #[tokio::test]
@@ -322,9 +350,12 @@ async fn a_welcome_with_the_wrong_identity_is_rejected() {
     let mut one = Node::start(1, CLUSTER, |_| {}).await;
     let impostor = TcpListener::bind("127.0.0.1:0").await.unwrap();
     one.knows(2, impostor.local_addr().unwrap().to_string());
-    for answer in
-        [&b"PxOk\x02\0\0\0\x07\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0"[..], b"HTTP/1.1 400 Bad Request\r\n\r\n"]
-    {
+    for answer in [
+        &b"PxOk\x02\0\0\0\x07\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0"[..],
+        b"HTTP/1.1 400 Bad Request\r\n\r\n",
+        // The right node, but of release 0.1.0.
+        b"PxOk\x02\0\0\0\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0",
+    ] {
         let (mut stream, _) = timeout(TIMEOUT, impostor.accept()).await.unwrap().unwrap();
         stream.write_all(answer).await.unwrap();
         everything_from(&mut stream).await;
@@ -337,7 +368,7 @@ async fn a_welcome_with_the_wrong_identity_is_rejected() {
             tokio::select! {
                 accepted = impostor.accept() => {
                     let mut stream = accepted.unwrap().0;
-                    stream.write_all(b"PxOk\x02\0\0\0\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0").await.unwrap();
+                    stream.write_all(WELCOME).await.unwrap();
                     streams.push(stream);
                 }
                 () = tokio::time::sleep(Duration::from_millis(5)) => {}
@@ -368,7 +399,7 @@ async fn a_half_open_connection_is_detected_by_its_silence() {
     let mut half_open = Vec::new();
     for _ in 0..2 {
         let (mut stream, _) = timeout(TIMEOUT, vanishing.accept()).await.unwrap().unwrap();
-        stream.write_all(b"PxOk\x02\0\0\0\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0").await.unwrap();
+        stream.write_all(WELCOME).await.unwrap();
         half_open.push(stream);
     }
     assert_eq!(one.next().await, Incoming::Connected(NodeId(2)));

@@ -53,10 +53,11 @@ async fn a_process_without_the_password_neither_sends_nor_receives_at_a_members_
 async fn a_caller_that_omits_the_proof_is_refused() {
     let member = with_keyring(1, &Keyring::of("secret")).await;
     let mut socket = TcpStream::connect(member.address()).await.unwrap();
-    socket.write_all(&hello(wire::VERSION, 0, CLUSTER, 2, 1)).await.unwrap();
+    socket.write_all(&[&hello(wire::VERSION, 0, CLUSTER, 2, 1), RUN].concat()).await.unwrap();
     let mut reply = Vec::new();
     socket.read_to_end(&mut reply).await.unwrap();
-    assert!(reply.starts_with(b"PxNo") && String::from_utf8_lossy(&reply).contains("the caller proves none"));
+    let verdict = String::from_utf8_lossy(&reply[32..]);
+    assert!(verdict.starts_with("PxNo") && verdict.contains("the caller proves none"), "{verdict}");
 }
 
 #[tokio::test]

@@ -116,7 +116,7 @@ impl<'a> Applier<'a> {
         let reply = self.target.ask(&["KV.IMPORT", subcommand, &self.id].map(str::as_bytes)).await;
         reply.map(drop).map_err(|error| {
             if error.starts_with("ERR unknown command") {
-                anyhow!("it does not know KV.IMPORT; --follow needs kvstore 0.2.1 or later on all nodes")
+                anyhow!("the target must be kvstore 0.2.6 or later: {error}")
             } else {
                 anyhow!(error)
             }

@@ -27,9 +27,7 @@ use crate::{
     cli::{
         import::{
             input::Input,
-            inspect,
-            inspect::Unsupported,
-            server,
+            inspect, server,
             target::Target,
             url::Url,
             verify,
@@ -63,9 +61,11 @@ pub(in crate::cli::import) async fn run(url: Url, options: &Options<'_>) -> Resu
     let cannot_start = || format!("cannot import {name}");
     let source = spawn_blocking(move || Source::discover(url, timeout)).await?;
     let source = Arc::new(source.with_context(cannot_start)?);
-    let verifies = options.verifies && can_verify(options.client).await.with_context(cannot_start)?;
+    if options.verifies {
+        check_comparison(options.client).await.with_context(cannot_start)?;
+    }
     applier.begin().await.with_context(cannot_start)?;
-    let followed = Box::pin(follow(&source, &Options { verifies, ..*options }, &mut applier)).await;
+    let followed = Box::pin(follow(&source, options, &mut applier)).await;
     if followed.is_err() {
         // If this fails too, expiry resumes when the import's lease runs out.
         let _ = tokio::time::timeout(CLEANUP_TIMEOUT, applier.end()).await;
@@ -101,18 +101,12 @@ pub(in crate::cli::import) async fn rehearse(
     let info = Target::new(client).try_info().await.map_err(|error| anyhow!("the target failed: {error}"))?;
     let Some(info) = info else { return Ok(()) };
     ensure!(info.numbered("db").next().is_none(), "the cluster must be empty; delete its keys with FLUSHALL");
-    can_verify(client).await.map(drop)
+    check_comparison(client).await
 }
 
-/// Warns if the target is too old for a comparison.
-async fn can_verify(client: &ClientOptions) -> Result<bool> {
-    match inspect::size(&mut Target::new(client), 0, &[]).await {
-        Err(error) if error.is::<Unsupported>() => {
-            eprint_line!("warning: {error}");
-            Ok(false)
-        }
-        outcome => outcome.map(|_| true),
-    }
+/// Fails early if the target would refuse the comparison at the end.
+async fn check_comparison(client: &ClientOptions) -> Result<()> {
+    inspect::size(&mut Target::new(client), 0, &[]).await.map(drop)
 }
 
 async fn cluster_version(client: &ClientOptions) -> Result<ClusterVersion> {

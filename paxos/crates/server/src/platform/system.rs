@@ -132,7 +132,7 @@ impl Platform for System {
         }
         Box::pin(async move {
             let answer = security.who_is_at(address, timeout).await?;
-            Ok(Answer { introduction: answer.introduction, run: answer.run.map(Run::Tcp) })
+            Ok(Answer { introduction: answer.introduction, run: Some(Run::Tcp(answer.run)) })
         })
     }
 }

@@ -31,25 +31,15 @@ fn is_detected_and_its_node_quarantines_itself() {
 }
 
 #[test]
-fn is_reported_to_a_release_that_ignores_evidence() {
+fn has_no_vote_even_if_its_node_is_not_notified() {
     let mut rig = forgets_a_command();
     rig.restart(3);
     rig.pass_for_where(&[1, 2, 3], 300, |packet| !is_evidence(packet));
-    assert_eq!(quarantined(&rig, 3), [3]);
-}
-
-#[test]
-fn has_no_vote_even_if_its_node_is_not_notified() {
-    let mut rig = forgets_a_command();
-    let is_rolled_back =
-        |packet: &Packet| matches!(packet.message, Message::RolledBack { .. }) || is_evidence(packet);
-    rig.restart(3);
-    rig.pass_for_where(&[1, 2, 3], 300, |packet| !is_rolled_back(packet));
     assert!(blamed(&rig) && quarantined(&rig, 3).is_empty());
     let before = rig.chosen();
     rig.crash(2);
     rig.propose(1, b"e");
-    rig.pass_for_where(&[1, 3], 200, |packet| !is_rolled_back(packet));
+    rig.pass_for_where(&[1, 3], 200, |packet| !is_evidence(packet));
     assert_eq!(rig.status(1).chosen, before);
 }
 
@@ -72,7 +62,6 @@ fn makes_no_promise_that_counts_when_the_voters_change() {
     rig.roll_back_disk(3, &copy);
     rig.restart(3);
     let withheld = |packet: &Packet| match packet.message {
-        Message::RolledBack { .. } => true,
         Message::Promise { .. } => packet.from == 4,
         _ => is_evidence(packet),
     };

@@ -212,15 +212,11 @@ fn a_preferred_node_waits_twice_as_long_after_each_outage() {
 }
 
 #[test]
-fn a_node_of_an_earlier_release_takes_over_only_from_a_stalled_leader() {
+fn a_node_that_answers_no_surveys_does_not_take_over() {
     let mut rig = with_priorities(&[0, 0, 1]);
     rig.elect(1);
     rig.pass_for_where(&[1, 2, 3], 10_000, |packet| !is_signal(packet));
     assert_eq!(rig.leader(), Some(1));
-    rig.hold_disk(1);
-    rig.propose(1, b"stuck");
-    rig.pass_for_where(&[1, 2, 3], 1_200, |packet| !is_signal(packet));
-    assert_eq!(rig.leader(), Some(3));
 }
 
 #[test]
