@@ -1,4 +1,4 @@
-//! A node's report with its alarms and conditions as types, whatever its release.
+//! A node's report with its alarms and conditions as types.
 
 use std::{collections::BTreeMap, ops::Deref};
 
@@ -8,33 +8,25 @@ use paxos::{
 };
 use serde::Deserialize as _;
 
-use super::{
-    report::{AlarmReport, GroupReport, Report},
-    sentences,
-};
-use crate::program::Program;
+use super::report::{AlarmReport, GroupReport, Report};
 
 pub(crate) struct Diagnosis<'a> {
     report: &'a Report,
-    typed_alarms: Vec<AlarmReport>,
+    typed_alarms: &'a [AlarmReport],
     /// Those that the node has reported, and that this release knows.
     conditions: BTreeMap<u32, Condition>,
 }
 
 impl<'a> Diagnosis<'a> {
-    pub(crate) fn of(program: Program, full: &'a Report) -> Self {
-        let Some(typed_alarms) = full.alarm_details.clone() else {
-            return Self::of_sentences(program, full);
-        };
+    pub(crate) fn of(report: &'a Report) -> Self {
         let known = |(group, condition): (&String, _)| {
             Some((group.parse().ok()?, Condition::deserialize(condition).ok()?))
         };
-        Self { report: full, typed_alarms, conditions: full.conditions.iter().filter_map(known).collect() }
-    }
-
-    pub(crate) fn of_sentences(program: Program, report: &'a Report) -> Self {
-        let typed_alarms = report.alarms.iter().map(|sentence| sentences::read(program, sentence)).collect();
-        Self { report, typed_alarms, conditions: BTreeMap::new() }
+        Self {
+            report,
+            typed_alarms: report.alarm_details.as_deref().unwrap_or_default(),
+            conditions: report.conditions.iter().filter_map(known).collect(),
+        }
     }
 
     pub(crate) fn alarms_of(&self, kind: AlarmKind) -> impl Iterator<Item = &AlarmReport> {
@@ -46,15 +38,9 @@ impl<'a> Diagnosis<'a> {
     }
 
     pub(crate) fn condition(&self, group: &GroupReport) -> Condition {
-        let has = |kind| self.alarms_of(kind).any(|alarm| alarm.group == Some(group.group));
         match self.conditions.get(&group.group) {
             Some(condition) => *condition,
-            None if has(AlarmKind::Quarantined) => Condition::Quarantined,
-            None if has(AlarmKind::Paused) => Condition::Paused,
             None if group.halted => Condition::Halted { awaits_operator: false },
-            None if has(AlarmKind::Withheld) => Condition::Withheld,
-            None if has(AlarmKind::Standby) => Condition::Standby { awaits_upgrade: group.in_sync },
-            None if has(AlarmKind::Waiting) => Condition::Waiting,
             None => Condition::Serving,
         }
     }

@@ -40,7 +40,7 @@ pub struct Verdict {
 impl Verdict {
     /// Derives the health from the reports of the nodes that answered.
     pub fn of(program: Program, reports: &[&Report]) -> Self {
-        let reports: Vec<_> = reports.iter().map(|report| Diagnosis::of_sentences(program, report)).collect();
+        let reports: Vec<_> = reports.iter().copied().map(Diagnosis::of).collect();
         Self::of_nodes(program, &reports)
     }
 
@@ -81,10 +81,14 @@ impl Verdict {
         let any = most_severe
             .or_else(|| reports.iter().find_map(|it| Some((it.node_id, it.alarms.first()?.clone()))));
         let poison = first(AlarmKind::PoisonCommand);
-        let link_fault =
-            [AlarmKind::CertificateRejected, AlarmKind::HandshakeFails, AlarmKind::PasswordDiffers]
-                .into_iter()
-                .find_map(&first);
+        let link_fault = [
+            AlarmKind::CertificateRejected,
+            AlarmKind::HandshakeFails,
+            AlarmKind::PasswordDiffers,
+            AlarmKind::PeerTooOld,
+        ]
+        .into_iter()
+        .find_map(&first);
         let lost = first(AlarmKind::NoMajority).map(|(_, sentence)| (Health::Down, sentence));
         let disputed = first(AlarmKind::StateDisputed).map(|(node, _)| {
             if groups.values().all(|replicas| !is_undecided(reports, replicas)) {
@@ -374,7 +378,10 @@ fn list(nodes: &[u64], conjunction: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::report::{AlarmReport, Report};
+    use crate::admin::{
+        protocol::CallFailure,
+        report::{AlarmReport, Report},
+    };
 
     const PROGRAM: Program = Program::new("test");
 
@@ -415,19 +422,13 @@ mod tests {
     }
 
     fn diagnose(all: &[Report]) -> Vec<Diagnosis<'_>> {
-        all.iter().map(|it| Diagnosis::of(PROGRAM, it)).collect()
+        all.iter().map(Diagnosis::of).collect()
     }
 
-    fn by_sentences(all: &[Report]) -> Verdict {
-        Verdict::of(PROGRAM, &all.iter().collect::<Vec<_>>())
-    }
-
-    /// The types and the sentences, which are all that an older node reports, must give the same verdict.
     #[track_caller]
     fn check(all: &[Report], health: Health, start: &str) -> String {
         let verdict = Verdict::of_nodes(PROGRAM, &diagnose(all));
         assert!(verdict.health == health && verdict.text.starts_with(start), "{verdict:?}");
-        assert_eq!(by_sentences(all), verdict);
         verdict.text
     }
 
@@ -462,6 +463,16 @@ mod tests {
             let text = check(&all, Health::Warning, "");
             assert!(text.ends_with(&format!("but node {}: {alarm}", node + 1)), "{text}");
         }
+    }
+
+    #[test]
+    fn a_node_before_the_last_release_is_refused_and_named_as_the_cause_of_an_outage() {
+        let mut all = three(None);
+        let alarm = raise(&mut all[0], AlarmKind::PeerTooOld);
+        assert!(check(&all[..1], Health::Down, "").ends_with(&format!("; on node 1, {alarm}")));
+        assert!(CallFailure::if_too_old(all[1].clone()).is_ok());
+        all[1].alarm_details = None;
+        assert!(CallFailure::if_too_old(all.remove(1)).unwrap_err().to_string().contains("to 0.2.6 first"));
     }
 
     #[test]
@@ -518,7 +529,7 @@ mod tests {
         for obstacle in obstacles {
             let mut all = three(Some(1));
             all[..2].iter_mut().for_each(obstacle);
-            assert_ne!(by_sentences(&all).health, Health::Down);
+            assert_ne!(Verdict::of_nodes(PROGRAM, &diagnose(&all)).health, Health::Down);
             obstacle(&mut all[2]);
             check(
                 &all,

@@ -14,7 +14,7 @@ use paxos::NodeId;
 use serde::de::DeserializeOwned;
 
 use super::{
-    client::{Client, exit_status, require_current_release},
+    client::{Client, exit_status, refuse_old_nodes},
     context::Context,
     outcome::{Outcome, Reason},
     protocol::CallFailure,
@@ -29,7 +29,7 @@ use crate::{
 
 /// The latest request for each node, including cancellations.
 const REQUESTS: &str = "maintenance-requests.json";
-/// Maps node ids to Unix times in seconds, for release 0.2.3.
+/// Maps node ids to Unix times in seconds. Release 0.2.3 has stored nothing else; any later request overrides it.
 const ENDS: &str = "maintenance.json";
 const MAX_DURATION: Duration = Duration::from_hours(30 * 24);
 /// A machine that is switched off does not refuse connections.
@@ -69,16 +69,13 @@ pub(crate) async fn save(consensus: &Weak<paxos::Node>, prober: &Prober, data_di
     let consensus = consensus.clone();
     let root = data_dir.to_owned();
     let save = move || {
-        // Held until the files are replaced, so that an older state never overwrites a newer one.
+        // Held until the file is replaced, so that an older state never overwrites a newer one.
         let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
         let requests = consensus.upgrade().map(|node| node.merge_maintenance(Vec::new())).unwrap_or_default();
         if requests.is_empty() {
             return Ok(());
         }
-        let ends: BTreeMap<_, _> =
-            requests.iter().map(|(node, (_, end))| (node.0, end.div_ceil(1_000))).collect();
-        state_file::write(&root.join(REQUESTS), &serde_json::to_string(&requests)?)?;
-        state_file::write(&root.join(ENDS), &serde_json::to_string(&ends)?)
+        state_file::write(&root.join(REQUESTS), &serde_json::to_string(&requests)?)
     };
     prober.platform.blocking(save).await?
 }
@@ -127,7 +124,7 @@ impl Client {
     pub(crate) async fn maintain(&self, node: u64, duration: Duration) -> Result<Caveats> {
         let survey = Self { timeout: self.timeout.min(SURVEY_TIMEOUT), ..self.clone() }.whole_cluster().await;
         let answers = survey.ask_all().await;
-        require_current_release(&answers, "maintenance")?;
+        refuse_old_nodes(&answers)?;
         let reports: Vec<_> = answers.iter().flat_map(|(_, answer)| answer).collect();
         let needed_by = if duration.is_zero() { BTreeSet::new() } else { needing(node, &reports) };
         let cluster = Self { group: None, timeout: self.timeout, ..survey };

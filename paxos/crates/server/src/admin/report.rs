@@ -102,7 +102,7 @@ pub struct Report {
     /// The recent leader changes that this node has seen, oldest first.
     #[serde(default)]
     pub leader_changes: Vec<LeaderChange>,
-    /// The alarms with their kinds. Releases up to 0.2.5 omit it, and have only the [`sentences`](super::sentences).
+    /// The alarms with their kinds. A release before 0.2.6 omits it, and is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) alarm_details: Option<Vec<AlarmReport>>,
     /// The [`Condition`](paxos::node::Condition) of each replica that does not serve, by group. A later release may have more.
@@ -120,7 +120,7 @@ pub struct Report {
     /// What this node is doing about the membership, or why it waits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) automatic_membership: Vec<String>,
-    /// The seconds of maintenance that are left, by node ID. Releases before 0.2.3 omit it.
+    /// The seconds of maintenance that are left, by node ID.
     #[serde(default)]
     pub(crate) maintenance: Option<BTreeMap<String, u64>>,
     /// Present with `--archive`.

@@ -287,9 +287,7 @@ async fn maintain(
         OutputFormat::Table => print_line!("Node {id} leads no group, and is not replaced for {seconds} s."),
     }
     for endpoint in unreachable {
-        eprint_line!(
-            "warning: {endpoint} is unreachable; from release 0.2.4 on, a node learns of this when it is back"
-        );
+        eprint_line!("warning: {endpoint} is unreachable; it learns of this when it is back");
     }
     if let Some(group) = needed_by.first() {
         eprint_line!(

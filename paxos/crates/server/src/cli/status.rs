@@ -34,6 +34,7 @@ fn error_state(error: &CallFailure) -> &'static str {
         FailureKind::PermissionDenied => "permission denied",
         FailureKind::Unavailable => "not ready",
         FailureKind::ClientLimit => "refuses clients",
+        FailureKind::TooOld => "too old",
         _ if error.is_reply() => "error",
         _ => "unreachable",
     }
@@ -76,13 +77,13 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     let node_columns = if is_short { titles.len() } else { titles.len() - 3 };
     let mut nodes = Table::new(&titles[..node_columns]);
     let mut notes = Vec::new();
-    let diagnoses = diagnose(program, answers);
+    let diagnoses = diagnose(answers);
     let can_rebuild = !is_majority_lost(program, &diagnoses);
     for (endpoint, report) in answers {
         match report {
             Ok(full) => {
                 nodes.row(node_row(endpoint, full).into_iter().take(node_columns));
-                let diagnosis = Diagnosis::of(program, full);
+                let diagnosis = Diagnosis::of(full);
                 let shown =
                     if can_rebuild { full.clone() } else { without_rebuild_advice(program, &diagnosis) };
                 notes.extend(problems(&shown));
@@ -121,8 +122,8 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     }
 }
 
-fn diagnose(program: Program, answers: &[Answer]) -> Vec<Diagnosis<'_>> {
-    answers.iter().flat_map(|(_, answer)| answer).map(|full| Diagnosis::of(program, full)).collect()
+fn diagnose(answers: &[Answer]) -> Vec<Diagnosis<'_>> {
+    answers.iter().flat_map(|(_, answer)| answer).map(Diagnosis::of).collect()
 }
 
 /// Starting a quarantined node empty would only lose another copy, once no majority can return.
@@ -299,7 +300,7 @@ pub(super) async fn run(
         let answers = client.ask_cluster().await;
         let failure = failure(&answers).or_else(|| second_cluster(&answers));
         let program = client.protocol.program();
-        let verdict = Verdict::with_refusals(program, &diagnose(program, &answers), &refusing(&answers));
+        let verdict = Verdict::with_refusals(program, &diagnose(&answers), &refusing(&answers));
         let text = match options.output {
             OutputFormat::Table => {
                 format!(

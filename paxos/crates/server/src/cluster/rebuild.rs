@@ -118,7 +118,7 @@ async fn ask_peers(setup: &Setup, cluster: ClusterId, own: &[Group], protocol: &
 /// quarantined itself is not ready, so two of them never count on each other.
 fn is_dispensable(setup: &Setup, own: &[Group], peers: &[Report]) -> bool {
     let ready = peers.iter().filter(|full| full.ready);
-    let ready: Vec<_> = ready.map(|full| Diagnosis::of(setup.program, full)).collect();
+    let ready: Vec<_> = ready.map(Diagnosis::of).collect();
     let groups = || ready.iter().flat_map(|report| &report.groups);
     let is_own = |group: &&GroupReport| group.members.iter().any(|member| member.id == setup.config.id);
     own.iter().all(|replica| groups().any(|group| group.group == replica.id().0))

@@ -15,7 +15,7 @@ use paxos::{GroupId, NodeId, alarm::AlarmKind};
 use serde_json::{Value, json};
 
 use crate::{
-    admin::{Diagnosis, Report, Verdict, sentences, witnesses},
+    admin::{CallFailure, Diagnosis, Report, Verdict, sentences, witnesses},
     program::Program,
 };
 
@@ -46,7 +46,7 @@ pub(crate) fn readyz(program: Program, report: &Report, is_verbose: bool) -> (St
             let leader = group.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
             let _ = writeln!(text, "group {}: leader {leader}, {} slots to apply", group.group, group.lag);
         }
-        let diagnosis = Diagnosis::of(program, report);
+        let diagnosis = Diagnosis::of(report);
         let obstacles =
             diagnosis.alarms_of(AlarmKind::NotReady).map(|alarm| sentences::write(program, alarm));
         let mut public = Report { alarms: obstacles.collect(), ..report.clone() };
@@ -89,6 +89,7 @@ pub(crate) async fn overview<F: Future<Output = Result<Report, String>>>(
     let fetch = &fetch;
     let fetch = |id: u64| async move {
         let status = fetch(NodeId(id), REPORT_TIMEOUT).await?;
+        let status = CallFailure::if_too_old(status).map_err(|error| error.to_string())?;
         if status.node_id == id {
             Ok(status)
         } else {
@@ -98,7 +99,7 @@ pub(crate) async fn overview<F: Future<Output = Result<Report, String>>>(
     let fetched = join_all(others.iter().copied().map(fetch)).await;
     let nodes: BTreeMap<u64, Result<Report, String>> =
         others.into_iter().zip(fetched).chain([(asked, Ok(own))]).collect();
-    let reports: Vec<_> = nodes.values().flatten().map(|status| Diagnosis::of(program, status)).collect();
+    let reports: Vec<_> = nodes.values().flatten().map(Diagnosis::of).collect();
     let verdict = Verdict::of_nodes(program, &reports);
     let witnesses =
         witnesses::states(&reports).into_iter().map(|(id, state)| json!({"id": id, "witness": state}));

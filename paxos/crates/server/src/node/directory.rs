@@ -29,7 +29,7 @@ use crate::{
 
 const WITNESS: &str = "witness";
 /// Files without data, in the data directory or the log's, which still show that a node has run.
-const TRACES: [&str; 11] = [
+const TRACES: [&str; 12] = [
     "identity",
     "last-commit",
     "reserve",
@@ -39,6 +39,7 @@ const TRACES: [&str; 11] = [
     "copied",
     "leveldb/LOCK",
     "maintenance.json",
+    "maintenance-requests.json",
     "peer-tls",
     "last-password",
 ];
