@@ -110,11 +110,12 @@ mod cause;
 mod cluster;
 pub mod core;
 #[cfg(feature = "std")]
-#[doc(hidden)]
 pub mod directory;
 mod error;
 #[cfg(feature = "runtime")]
 mod host;
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "runtime")]
 pub mod metrics;
 #[cfg(feature = "runtime")]
@@ -154,8 +155,7 @@ pub mod transport;
 #[cfg(feature = "runtime")]
 pub mod typed;
 mod types;
-#[doc(hidden)]
-pub mod varint;
+mod varint;
 #[cfg(feature = "std")]
 pub mod wire;
 
@@ -174,8 +174,3 @@ pub use self::{
     storage::{Storage, StorageError},
     transport::{Transport, TransportError},
 };
-
-/// For [`forward_state_machine!`], whose callers need not depend on `bytes`.
-#[cfg(feature = "std")]
-#[doc(hidden)]
-pub use bytes::Bytes as __Bytes;

@@ -122,8 +122,9 @@ pub async fn replay(
                     break 'log;
                 }
                 let skipped = commands.extract_if(.., |command| skips.is_skipped(command)).collect();
-                let run =
-                    AssertUnwindSafe(|| apply(machine, Chosen { upto: slot, commands: &commands }, skipped));
+                let run = AssertUnwindSafe(|| {
+                    scope::replay_run(machine, Chosen { upto: slot, commands: &commands }, skipped)
+                });
                 match catch_unwind(run) {
                     Err(_) => return Err(ReplayError::Poison { slot, why: "it has panicked".into() }),
                     Ok(Err(error))
@@ -142,17 +143,6 @@ pub async fn replay(
         }
     }
     Ok(Replayed { upto: upto.max(machine.reaches()), chosen: recovered.hard_state.chosen, last, gap })
-}
-
-/// Applies a run from which `skipped` were removed, and discards the replies. Unless `skipped` is empty, the run
-/// must be a single entry.
-#[doc(hidden)]
-pub fn apply(
-    machine: &mut dyn StateMachine,
-    chosen: Chosen<'_>,
-    skipped: Vec<ApplyCommand>,
-) -> Result<(), MachineError> {
-    scope::with_skipped(skipped, || machine.apply(chosen, &mut Vec::with_capacity(chosen.commands.len())))
 }
 
 /// Why the `commands` of `slot` must not be applied. A replay that crashed like the node would recover nothing.

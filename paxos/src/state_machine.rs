@@ -6,8 +6,7 @@ mod concurrent;
 mod error;
 mod forward;
 mod interface;
-#[doc(hidden)]
-pub mod interpreter;
+pub(crate) mod interpreter;
 mod persistent;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub(crate) mod row_digests;

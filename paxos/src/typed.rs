@@ -72,11 +72,10 @@ mod codec;
 pub(crate) mod context;
 pub(crate) mod fingerprint;
 mod frozen;
-mod group;
+pub(crate) mod group;
 mod profile;
-mod service;
-#[doc(hidden)]
-pub mod stored;
+pub(crate) mod service;
+pub(crate) mod stored;
 pub(crate) mod topics;
 
 use std::{
@@ -99,7 +98,7 @@ use self::{
     profile::{Profile, has_own_digest},
 };
 pub use self::{
-    group::{TypedError, TypedGroup, decode_command, decode_reply, encode_command, encode_query},
+    group::{TypedError, decode_command, decode_reply, encode_command, encode_query},
     service::{Dispatcher, Service},
 };
 pub(crate) use self::{
@@ -336,7 +335,8 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
         }
         for command in chosen.commands {
             let execute = |state: &mut M, command| Ok(state.apply(command));
-            replies.push(self.dispatcher.apply_to(
+            replies.push(service::apply_with_timer(
+                &self.dispatcher,
                 &mut self.state,
                 command,
                 |state| Ok(state.timer()),

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::directory;
+use paxos::internal::directory;
 
 use super::{
     engine::{Engine, EngineView, Scan},

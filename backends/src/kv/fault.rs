@@ -5,7 +5,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use paxos::{MachineError, QueryError, directory};
+use paxos::{MachineError, QueryError, internal::directory};
 use serde::{Deserialize, Serialize};
 
 /// Why a command was rolled back. Every replica reaches the same verdict.

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use paxos::directory;
+use paxos::internal::directory;
 
 use super::engine::EnginePlugin;
 

@@ -20,7 +20,7 @@ use std::{
     sync::Arc,
 };
 
-use paxos::{Slot, directory};
+use paxos::{Slot, internal::directory};
 
 use super::{
     engine::EnginePlugin,

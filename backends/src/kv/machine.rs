@@ -14,7 +14,7 @@ use paxos::{
     ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, ProposalId,
     Provenance, QueryError, ReadView, Scrub, Slot, SnapshotSource, StateMachine,
     comparison::{Contents, Digests},
-    service::KeptReplies,
+    internal::{apply_with_timer, digests::with_rows, service::KeptReplies},
     typed::{Dispatcher, Service},
 };
 
@@ -126,12 +126,17 @@ impl<S: KvService> KvMachine<S> {
             let mut failure = None;
             // Only the simulator sends the timer entries of release 0.2.4.
             let timer = |it: &mut Transaction| Ok(S::timer(it)?);
-            let reply =
-                Dispatcher::<Self>::new().apply_to(&mut transaction, command, timer, |it, command| {
+            let reply = apply_with_timer(
+                &Dispatcher::<Self>::new(),
+                &mut transaction,
+                command,
+                timer,
+                |it, command| {
                     Ok(it
                         .run(|it| S::apply(it, command))
                         .inspect_err(|fault| failure = Some(fault.clone()))?)
-                });
+                },
+            );
             let reply = match reply {
                 Ok(reply) => reply,
                 Err(error) => return failure.map_or(Ok(Err(error)), Err),
@@ -149,7 +154,7 @@ impl<S: KvService> KvMachine<S> {
 
     fn digests(&self) -> Digests {
         let sums = self.store.header.sums;
-        Digests::new(sums.digest).with_rows(sums.rows)
+        with_rows(Digests::new(sums.digest), sums.rows)
     }
 
     fn replace(&mut self, applied: Slot, from: &mut dyn Read) -> io::Result<()> {
@@ -212,7 +217,9 @@ impl<S: KvService> StateMachine for KvMachine<S> {
     fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
         self.replace(upto, from).map_err(|error| match error.downcast::<Fault>() {
             Ok(fault) => fault.into(),
-            Err(error) if error.raw_os_error().is_some() && !paxos::directory::is_media_error(&error) => {
+            Err(error)
+                if error.raw_os_error().is_some() && !paxos::internal::directory::is_media_error(&error) =>
+            {
                 MachineError::unavailable(error.to_string())
             }
             Err(error) => MachineError::new(error.to_string()),

@@ -13,7 +13,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use paxos::{Provenance, Slot, comparison::RowDigests, typed::stored};
+use paxos::{
+    Provenance, Slot,
+    internal::{digests::RowDigests, stored},
+};
 use xxhash_rust::xxh64::xxh64;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::{io, ops::Bound, path::Path, sync::Mutex};
 
-use paxos::directory::{self, InUse};
+use paxos::internal::directory::{self, InUse};
 use redb::{
     Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition,
     backends::FileBackend,

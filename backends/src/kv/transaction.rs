@@ -7,7 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{ApplyCommand, Slot, service::KeptReplies, typed::stored};
+use paxos::{
+    ApplyCommand, Slot,
+    internal::{service::KeptReplies, stored},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{

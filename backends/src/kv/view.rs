@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{QueryError, typed::stored};
+use paxos::{QueryError, internal::stored};
 use serde::de::DeserializeOwned;
 
 use super::{

@@ -3,7 +3,7 @@
 use std::{fmt, path::Path, str::FromStr};
 
 use paxos::{
-    directory,
+    internal::directory,
     plugins::{Plugins, StoragePlugin},
 };
 

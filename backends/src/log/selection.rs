@@ -9,7 +9,7 @@ use std::{
 use async_trait::async_trait;
 use paxos::{
     Accepted, GroupId, Slot, Storage, WriteBatch,
-    directory::{self, Lock},
+    internal::directory::{self, Lock},
     plugins::StoragePlugin,
     storage::{Owner, Recovered, StorageError},
 };

@@ -19,7 +19,8 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    GroupId, Slot, directory,
+    GroupId, Slot,
+    internal::directory,
     storage::{Finding, Owner, StorageError},
 };
 use sqlx::{

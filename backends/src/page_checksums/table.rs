@@ -8,7 +8,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use paxos::directory;
+use paxos::internal::directory;
 use xxhash_rust::xxh64::xxh64;
 
 use super::positioned::{read_at, write_at};

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_executor::block_on;
-use paxos::{Group, Slot, directory::Lock, sessions::Sessions};
+use paxos::{Group, Slot, internal::directory::Lock, sessions::Sessions};
 use sqlx::{SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{

@@ -8,7 +8,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use paxos::directory::{self, InUse};
+use paxos::internal::directory::{self, InUse};
 
 /// The suffix of a copy that is about to become the database.
 pub(super) const PARTIAL: &str = "-partial";

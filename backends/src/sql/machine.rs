@@ -14,8 +14,7 @@ use paxos::{
     ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, ProposalId,
     Provenance, QueryError, ReadView, Slot, SnapshotSource, StateMachine,
     comparison::{Contents, Digests},
-    interpreter::Interpreter,
-    service::KeptReplies,
+    internal::{Interpreter, apply_with_timer, service::KeptReplies},
     typed::{Dispatcher, Service},
 };
 
@@ -64,7 +63,7 @@ pub struct SqlMachine<S> {
     /// A restore has moved the damaged file away, and then failed.
     is_set_aside: bool,
     dispatcher: Dispatcher<Self>,
-    _lock: paxos::directory::Lock,
+    _lock: paxos::internal::directory::Lock,
     service: PhantomData<fn() -> S>,
 }
 
@@ -103,7 +102,7 @@ impl<S: SqlService> SqlMachine<S> {
     pub(super) fn open(
         readers: Arc<Readers>,
         unreplicated: Unreplicated,
-        file_lock: paxos::directory::Lock,
+        file_lock: paxos::internal::directory::Lock,
     ) -> sqlx::Result<Self> {
         let (writer, version) = open_writer::<S>(&readers, unreplicated)?;
         let files = Arc::<CurrentFiles>::default();
@@ -199,7 +198,7 @@ impl<S: SqlService> SqlMachine<S> {
             return Ok(format!("{error}.").into());
         }
         let timer = |writer: &mut Writer| writer.timer::<S>(watch).map_err(failure);
-        self.dispatcher.apply_to(writer, command, timer, |writer, command| {
+        apply_with_timer(&self.dispatcher, writer, command, timer, |writer, command| {
             writer.apply::<S>(command, watch).map_err(failure)
         })
     }

@@ -5,6 +5,9 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use paxos::{
     Group, ProposeError, Slot,
+    alarm::AlarmKind,
+    internal::GroupExt as _,
+    node::Condition,
     sessions::{Answer, Command},
 };
 use tokio::time::sleep;
@@ -26,7 +29,7 @@ pub(super) async fn run<S: SqlService>(
         // A node that catches up can find that the group has another SQLite.
         let is_interrupted =
             matches!(result, Ok(false) | Err(MigrationError::Propose(ProposeError::Stopped(_))));
-        if !is_interrupted || (result.is_err() && group.standby().is_none()) {
+        if !is_interrupted || (result.is_err() && !is_on_standby(group)) {
             return result.map(drop);
         }
         if let Some(why) = group.halted() {
@@ -53,8 +56,8 @@ async fn attempt<S: SqlService>(
     let (done, declarations) = stored.await.unwrap_or_default();
     let current = S::MIGRATIONS.iter().zip(&done).take_while(|(script, done)| *script == done).count();
     let is_current = current == S::MIGRATIONS.len();
-    if group.standby().is_some() {
-        return Ok(is_current && group.awaits_upgrade());
+    if is_on_standby(group) {
+        return Ok(is_current && group.condition() == Condition::Standby { awaits_upgrade: true });
     }
     let declared = declare(group.clone(), declarations);
     if is_current {
@@ -67,7 +70,7 @@ async fn attempt<S: SqlService>(
     while group.read_barrier().await.is_err()
         && group.leader().borrow().is_none()
         && group.halted().is_none()
-        && group.standby().is_none()
+        && !is_on_standby(group)
     {
         sleep(RETRY_DELAY).await;
     }
@@ -79,6 +82,11 @@ async fn attempt<S: SqlService>(
             .await?;
     }
     Ok(true)
+}
+
+/// Unlike the group's condition, the alarm also shows a standby that a more severe condition hides.
+fn is_on_standby(group: &Group) -> bool {
+    group.alarms().text(AlarmKind::Standby).is_some()
 }
 
 async fn declare(group: Group, declarations: Vec<Bytes>) -> Result<(), ProposeError> {

@@ -1,7 +1,7 @@
-//! The table of [kept replies](paxos::service::KeptReplies). The first command with an idempotency key creates it. Its rows differ
+//! The table of [kept replies](paxos::internal::service::KeptReplies). The first command with an idempotency key creates it. Its rows differ
 //! between replicas.
 
-use paxos::{ApplyCommand, service::KeptReplies};
+use paxos::{ApplyCommand, internal::service::KeptReplies};
 use sqlx::SqliteConnection;
 
 pub(super) async fn keep(

@@ -40,7 +40,7 @@ impl SnapshotSource for Snapshot {
         // A write fails once the node is stopping.
         let target = copy_to(self.view, &copy, || to.write(&[]).map(drop));
         target.and_then(|target| block_on(target.close())).map_err(io::Error::other)?;
-        let file = paxos::directory::with_descriptors(|| File::open(copy.path()))?;
+        let file = paxos::internal::directory::with_descriptors(|| File::open(copy.path()))?;
         to.write_all(MAGIC)?;
         to.write_all(&file.metadata()?.len().to_be_bytes())?;
         io::copy(&mut io::BufReader::with_capacity(1 << 20, file), to).map(drop)
@@ -58,7 +58,8 @@ pub(super) fn receive(from: &mut dyn Read, readers: &Readers) -> sqlx::Result<Te
     }
     let copy = Temporary::next_to(&readers.path)?;
     let length = u64::from_be_bytes(length);
-    let mut file = paxos::directory::with_descriptors(|| File::options().write(true).open(copy.path()))?;
+    let mut file =
+        paxos::internal::directory::with_descriptors(|| File::options().write(true).open(copy.path()))?;
     let copied = io::copy(&mut io::BufReader::with_capacity(1 << 20, from.take(length)), &mut file)?;
     if copied < length {
         return Err(io::Error::other(format!("the snapshot ends after {copied} of {length} bytes")).into());

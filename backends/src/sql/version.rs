@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use paxos::{ApplyCommand, Slot, interpreter::Interpreter};
+use paxos::{ApplyCommand, Slot, internal::Interpreter};
 use sqlx::SqliteConnection;
 
 use super::{behavior::Behavior, ffi};

@@ -5,10 +5,7 @@ mod opening;
 use std::{fs::File, io, sync::Arc, time::UNIX_EPOCH};
 
 use futures_executor::block_on;
-use paxos::{
-    ApplyCommand, Provenance, Slot,
-    service::{Context, KeptReplies},
-};
+use paxos::{ApplyCommand, Provenance, Slot, internal::service::KeptReplies, service::Context};
 
 use super::{
     Error, Outcome, SqlService, Transaction,

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, fs, io, path::PathBuf};
 
-use paxos::directory;
+use paxos::internal::directory;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::format::{self, Link, PAGE_BYTES, Tree};

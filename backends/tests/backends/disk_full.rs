@@ -179,7 +179,7 @@ fn snapshots_leave_space_for_the_log_and_the_oldest_is_deleted_first() {
     assert!(matches!(refused, SnapshotError::Full { .. }), "{refused:?}");
     disk.free();
     save(&snapshots, 7, 20).expect("space has been freed");
-    let left = paxos::directory::disk_space(&directory).expect("a disk").free;
+    let left = paxos::internal::directory::disk_space(&directory).expect("a disk").free;
     assert!(left >= 2 << 20, "only {left} bytes are left for the log");
     assert_eq!(newest(), Some(7));
     assert_private(&directory, Backend::Wal);

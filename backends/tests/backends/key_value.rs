@@ -10,14 +10,12 @@ use std::{
 use paxos::{
     ApplyCommand, Ballot, Chosen, ClusterId, GroupId, MachineError, Member, Membership, Node, NodeId,
     Persistent, ProposalId, Read, Slot, StateMachine,
+    internal::stored::{self, hashes},
     node::PoisonState,
     plugins::Plugins,
     storage::Owner,
     testing::{database::InDirectory, state_machine::check_database},
-    typed::{
-        decode_reply, encode_command, encode_query,
-        stored::{self, hashes},
-    },
+    typed::{decode_reply, encode_command, encode_query},
 };
 use paxos_backends::{
     Memory,
@@ -357,7 +355,7 @@ fn an_empty_state_never_supersedes_files_that_are_put_back() {
             let lost = names(&generation).get(index).map_or(generation.clone(), |it| generation.join(it));
             fs::rename(&lost, aside.path().join("lost")).unwrap();
             (0..2).for_each(|_| drop(open_with_peers(directory.path())));
-            paxos::directory::remove(&lost).unwrap();
+            paxos::internal::directory::remove(&lost).unwrap();
             fs::rename(aside.path().join("lost"), &lost).unwrap();
             assert_eq!(all(&open_with_peers(directory.path())).map(|it| it.len()), Some(3), "{lost:?}");
             assert_eq!(names(directory.path()), [&name, "lock"], "{lost:?}");
@@ -374,7 +372,7 @@ fn of_two_states_the_one_that_is_behind_is_kept_unused() {
         fs::rename(aside.path().join("1.leveldb"), directory.path().join("1.leveldb")).unwrap();
         for _ in 0..2 {
             assert_eq!(open_with_peers(directory.path()).applied(), Slot(rows.max(3)));
-            assert!(paxos::directory::has_data(&directory.path().join(unused)));
+            assert!(paxos::internal::directory::has_data(&directory.path().join(unused)));
         }
     }
 }

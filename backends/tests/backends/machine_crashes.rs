@@ -35,7 +35,7 @@ struct Counter {
 impl Counter {
     fn open(directory: &Path, mistake: Mistake) -> io::Result<Self> {
         let file = Arc::new(File::options().append(true).create(true).open(directory.join("commits"))?);
-        paxos::directory::sync(directory)?;
+        paxos::internal::directory::sync(directory)?;
         let bytes = std::fs::read(directory.join("commits"))?;
         let last = bytes
             .chunks_exact(70)

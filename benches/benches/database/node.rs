@@ -3,7 +3,7 @@
 use std::{io, path::Path, time::Duration};
 
 use paxos::{
-    Change, ClusterId, FileSnapshots, GroupId, Node, NodeId, Read, storage::Owner, typed::TypedGroup,
+    Change, ClusterId, FileSnapshots, GroupId, Node, NodeId, Read, internal::TypedGroup, storage::Owner,
 };
 use paxos_backends::{
     Wal,

@@ -20,7 +20,12 @@ pub(super) enum ValuesCommand {
 
 pub(super) fn run(ValuesCommand::PutBack { data_dir }: &ValuesCommand) -> Result {
     let failed = || format!("cannot put back the value store of {}", data_dir.display());
-    let _lock = match data_dir.join("lock").exists().then(|| paxos::directory::lock(data_dir)).transpose() {
+    let _lock = match data_dir
+        .join("lock")
+        .exists()
+        .then(|| paxos::internal::directory::lock(data_dir))
+        .transpose()
+    {
         Err(TryLockError::WouldBlock) => return Err(Failure::error(failed() + ": stop the node first")),
         lock => lock.with_context(failed)?,
     };

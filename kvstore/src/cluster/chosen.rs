@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use futures_util::future::join_all;
-use paxos::{GroupId, Slot};
+use paxos::{GroupId, Slot, internal::GroupExt as _};
 
 use super::{calls::Calls, replicas::Replicas};
 use crate::resp::write;

@@ -13,6 +13,7 @@ use futures_util::future::Either;
 use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, eviction::GroupMemory, may_read_values};
 use paxos::{
     Ballot, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError, TransferError,
+    internal::GroupExt as _,
     metrics::GroupMetrics,
     node::{Answers, Group, GroupStatus, Poison, Read},
     sessions::Sessions,

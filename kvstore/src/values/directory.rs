@@ -6,7 +6,7 @@ use std::{
 };
 
 use kvstore_blobs::Engine;
-use paxos::{directory, plugins::Plugins};
+use paxos::{internal::directory, plugins::Plugins};
 
 const STORE_PREFIX: &str = "values-";
 /// A damaged store. It is kept until the repair is complete, because no other node may have the data.

@@ -50,7 +50,7 @@ pub(crate) struct ValueCacheReport {
 impl ValueStore {
     /// Opens or creates the store at `path`. Blocks.
     pub(crate) fn open(engine: Engine, path: &Path, capacity: u64) -> io::Result<Self> {
-        paxos::directory::create(path)?;
+        paxos::internal::directory::create(path)?;
         let blobs = engine.open(path)?;
         let cache = ValueCache::new(Arc::clone(&blobs), capacity)?;
         Ok(Self::new(engine, blobs, cache))

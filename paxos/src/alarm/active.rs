@@ -94,7 +94,7 @@ impl Alarms {
     }
 
     /// The text of the first active alarm of this kind.
-    pub(crate) fn text(&self, kind: AlarmKind) -> Option<String> {
+    pub fn text(&self, kind: AlarmKind) -> Option<String> {
         Some(lock(&self.kinds).get(&kind)?.active.first()?.text.clone())
     }
 

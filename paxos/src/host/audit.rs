@@ -38,10 +38,9 @@ use super::{
     store::CancelOnDrop,
 };
 use crate::{
-    interpreter::Interpreter,
     planted::{self, Bug},
     recovery::listing::Listing,
-    state_machine::Digests,
+    state_machine::{Digests, interpreter::Interpreter},
     types::{Identity, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension, Inquiry, Listed, Report, Round, Status},
 };

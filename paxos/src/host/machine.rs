@@ -24,8 +24,7 @@ use super::{
 };
 use crate::{
     core::ChosenEntry,
-    interpreter::Interpreter,
-    state_machine::{MachineError, QueryError},
+    state_machine::{MachineError, QueryError, interpreter::Interpreter},
     support::unwind::caught,
     types::{Slot, Time},
 };

@@ -1,4 +1,4 @@
-//! Keeps a replica from serving while its state is [unconfirmed](crate::interpreter), and changes the group's version.
+//! Keeps a replica from serving while its state is [unconfirmed](crate::state_machine::interpreter), and changes the group's version.
 //!
 //! A replica on standby withholds its state as in a [repair](super::repair), and compares it with those that serve.
 //!

@@ -135,16 +135,6 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
         self
     }
 
-    /// For simulations: maps the time since the node's start to the monotonic clock of its heartbeats and of cluster time.
-    #[doc(hidden)]
-    pub fn distort_monotonic_clock(
-        mut self,
-        map: impl Fn(std::time::Duration) -> std::time::Duration + Send + Sync + 'static,
-    ) -> Self {
-        self.distortion = Some(Arc::new(map));
-        self
-    }
-
     /// Opens the store and starts the transport. The node has no groups until they are added. Must be called
     /// inside a tokio runtime.
     ///

@@ -97,12 +97,6 @@ impl ClusterClock {
         self.0.time.rule().alarms().iter().map(ToString::to_string).collect()
     }
 
-    /// Counts the clocks of `voters` until they `have_votes`, so that the sole voter of a restored cluster does not set the time.
-    #[doc(hidden)]
-    pub fn expect_voters(&self, voters: Vec<NodeId>, have_votes: Arc<AtomicBool>) {
-        let _ = self.0.time.expected.set((voters, have_votes));
-    }
-
     /// Includes [`advance_to`](Self::advance_to).
     pub(crate) fn moment_after(&self, logged_ms: u64) -> Option<Moment> {
         let read = || {

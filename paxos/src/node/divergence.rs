@@ -69,36 +69,6 @@ impl Group {
         Cause::WITHHOLDING.into_iter().find_map(|cause| self.0.health.reason(cause))
     }
 
-    /// Why this replica votes, but does not serve, during a change of its [interpreter](crate::interpreter).
-    #[doc(hidden)]
-    pub fn standby(&self) -> Option<String> {
-        self.0.health.reason(Cause::Standby)
-    }
-
-    /// Whether it stays on standby until more nodes are upgraded.
-    #[doc(hidden)]
-    pub fn awaits_upgrade(&self) -> bool {
-        self.condition() == Condition::Standby { awaits_upgrade: true }
-    }
-
-    /// The slot at which the group has last changed the version of its interpreter.
-    #[doc(hidden)]
-    pub fn interpreter_since(&self) -> Slot {
-        lock(&self.0.standby).term
-    }
-
-    /// Whether a running peer has another version of the interpreter.
-    #[doc(hidden)]
-    pub fn do_interpreters_differ(&self) -> bool {
-        lock(&self.0.standby).do_versions_differ
-    }
-
-    /// How long ago this process has last replaced a withheld state, and why.
-    pub fn last_repair(&self) -> Option<(Duration, String)> {
-        let (at, why) = self.0.repair.borrow().last.clone()?;
-        Some((self.0.clock.now().since(at), why.ok()?))
-    }
-
     /// Replaces this replica's state by that of the voter `donor`, and keeps the old one aside. Dropping the future does
     /// not cancel that.
     ///

@@ -30,8 +30,8 @@ use super::{
     shared::{Routes, Shared},
 };
 use crate::{
-    directory, host,
-    support::unwind::lock,
+    host,
+    support::{directory, unwind::lock},
     types::{GroupId, StorageId},
 };
 

@@ -4,13 +4,9 @@ use std::{
     boxed::Box,
     fmt, slice,
     string::String,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
-    vec,
-    vec::Vec,
+    vec::{self, Vec},
 };
 
 use bytes::Bytes;
@@ -31,10 +27,9 @@ use super::{
 };
 use crate::{
     alarm::Alarms,
-    core::Handover,
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{
-        self, Condition, DigestComparison, GroupStatus, InSync, Inspection, Obstacle, Query, Read, Request,
+        self, Condition, DigestComparison, GroupStatus, InSync, Inspection, Query, Read, Request,
         poison::{Poison, PoisonState},
     },
     metrics::GroupMetrics,
@@ -309,18 +304,7 @@ impl Group {
         self.run_inspection(read, inspection, result)
     }
 
-    /// Like [`inspect`](Self::inspect) of the local state, for a machine of any type.
-    #[doc(hidden)]
-    pub async fn inspect_any<T: Send + 'static>(
-        &self,
-        inspect: impl FnOnce(&dyn StateMachine) -> T + Send + 'static,
-    ) -> Result<T, ReadError> {
-        let (deliver, result) = oneshot::channel();
-        let inspection = Inspection::of_any(move |machine| drop(deliver.send(inspect(machine))));
-        self.run_inspection(Read::Stale { at_least: Slot::ZERO }, inspection, result).await
-    }
-
-    fn run_inspection<T: Send>(
+    pub(super) fn run_inspection<T: Send>(
         &self,
         read: Read,
         inspection: Inspection,
@@ -522,15 +506,9 @@ impl Group {
     }
 
     /// Makes this node refuse commands and queries with `Stopped`, or accept them again. Replication, barriers,
-    /// inspections and administration continue. A server does this until a restored group has its voters.
-    pub fn suspend_requests(&self, is_suspended: bool) {
+    /// inspections and administration continue.
+    pub(super) fn suspend_requests(&self, is_suspended: bool) {
         self.0.is_suspended.store(is_suspended, Relaxed);
-    }
-
-    /// [Suspends](Self::suspend_requests) requests whenever `flag` is false. Only the first call has an effect.
-    #[doc(hidden)]
-    pub fn admit_requests_while(&self, flag: Arc<AtomicBool>) {
-        let _ = self.0.admits_clients.set(flag);
     }
 
     /// Pauses or resumes log trimming on this node, for example while the log is being copied. The setting
@@ -539,14 +517,7 @@ impl Group {
         self.0.notify(Event::Host(host::Event::PauseTrimming(paused)));
     }
 
-    /// While this node leads, it notifies `nodes` as soon as a command is chosen. Use it for nodes whose
-    /// clients wait for other clients' writes. The remaining nodes may find out only with the next heartbeat,
-    /// which is cheaper. Each call replaces the whole set.
-    pub fn notify_promptly(&self, nodes: Vec<NodeId>) {
-        self.0.update_awaiting(|awaiting| awaiting.named = nodes);
-    }
-
-    /// Asks whichever node leads to [notify this one promptly](Self::notify_promptly), or stops asking.
+    /// Asks whichever node leads to notify this one promptly, or stops asking.
     pub(crate) fn await_commits(&self, liveness: &Liveness, is_asking: bool) {
         lock(&self.0.awaiting).is_asking = is_asking;
         liveness.has_news.notify_one();
@@ -555,24 +526,7 @@ impl Group {
     /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
     /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
-        self.in_sync_at(&self.status_without_digest().await, max_lag_slots)
-    }
-
-    /// [`in_sync`](Self::in_sync) for a status that the caller already has.
-    #[doc(hidden)]
-    pub fn in_sync_at(&self, status: &GroupStatus, max_lag_slots: u64) -> InSync {
-        let sync = status.in_sync(max_lag_slots);
-        let stall = (self.is_disk_stalled() && status.halted.is_none()).then_some(Obstacle::DiskStalled);
-        let ahead =
-            (self.0.slot_ahead_of_log > sync.known).then_some(Obstacle::AheadOfLog(self.0.slot_ahead_of_log));
-        let obstacle = stall.or(sync.obstacle).or(ahead);
-        InSync { in_sync: obstacle.is_none(), obstacle, ..sync }
-    }
-
-    /// The end of the log with which this replica has started.
-    #[doc(hidden)]
-    pub fn recovered_upto(&self) -> Slot {
-        self.0.recovered_upto
+        self.0.in_sync(&self.status_without_digest().await, max_lag_slots)
     }
 
     /// Whether the group's pending log writes on this node, or a read of its log, have made no progress for two
@@ -586,12 +540,6 @@ impl Group {
     /// `ballot.node` is the leader, and the ballot serves as a fencing token.
     pub fn leader(&self) -> watch::Receiver<Option<Ballot>> {
         self.0.leader.subscribe()
-    }
-
-    /// The last leadership transfer that this node has learned of since it started, with its reason. Elections
-    /// do not count.
-    pub fn last_handover(&self) -> Option<Handover> {
-        *lock(&self.0.metrics.last_handover)
     }
 
     /// Whether this node leads the group, as far as it knows.
@@ -659,14 +607,6 @@ impl Group {
     /// [`digest_comparison`](Self::digest_comparison).
     pub fn compare_digests(&self) {
         self.0.notify(Event::Host(host::Event::CompareDigests));
-    }
-
-    /// How long a request through this node has to wait for other nodes and for disks: the best recent latency
-    /// of commands, or that of quorum reads if it is higher. Zero until a few requests have completed.
-    ///
-    /// A caller that waits for one batch before it submits the next can size its batches by this.
-    pub fn recent_latency(&self) -> Duration {
-        self.0.admissions.commands.fastest().max(self.0.admissions.reads.fastest())
     }
 
     /// The group's metrics on this node.

@@ -25,14 +25,6 @@ impl Node {
     pub fn maintenance(&self) -> BTreeMap<NodeId, Duration> {
         self.liveness().maintenance.remaining()
     }
-
-    /// Adds the requests for maintenance that an earlier process has stored, and returns those to store now.
-    #[doc(hidden)]
-    pub fn merge_maintenance(&self, stored: Vec<Record>) -> Vec<Record> {
-        let liveness = self.liveness();
-        liveness.maintenance.merge(stored, liveness.wall_clock());
-        liveness.maintenance.records(liveness.wall_clock())
-    }
 }
 
 /// Hands over this node's leaderships while it is in maintenance. Runs until aborted.

@@ -45,6 +45,7 @@ mod error;
 mod event;
 mod exchange;
 mod executable;
+pub(crate) mod ext;
 mod files;
 mod findings;
 mod gossip;
@@ -73,7 +74,7 @@ mod skipping;
 mod slow;
 mod starting;
 mod storage;
-mod subscription;
+pub(crate) mod subscription;
 mod suspension;
 mod throttle;
 mod timekeeper;
@@ -96,7 +97,7 @@ pub use self::{
     request::Answers,
     running::Node,
     skipping::SkipError,
-    subscription::{AppliedEntry, Position, Subscription},
+    subscription::{AppliedEntry, Subscription},
 };
 pub(crate) use self::{cluster_clock::Moment, liveness::Liveness};
 pub use crate::host::{

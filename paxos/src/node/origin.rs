@@ -21,7 +21,7 @@ use std::{
 };
 
 use crate::{
-    directory,
+    support::directory,
     types::{GroupId, StorageId},
 };
 

@@ -242,12 +242,6 @@ impl Node {
         self.environment.liveness.events.subscribe()
     }
 
-    /// Applies [`Group::admit_requests_while`] to each service's replica that starts from now on.
-    #[doc(hidden)]
-    pub fn admit_requests_while(&self, flag: Arc<AtomicBool>) {
-        let _ = self.admits_clients.set(flag);
-    }
-
     /// The node-wide metrics.
     pub const fn metrics(&self) -> &Arc<NodeMetrics> {
         &self.metrics

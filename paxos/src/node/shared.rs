@@ -30,7 +30,7 @@ use crate::{
     cause::Reason,
     core::DurableState,
     error::{ProposeError, ReadError},
-    host::{Cause, DigestComparison, End, GroupStatus, Health, poison::Guard},
+    host::{Cause, DigestComparison, End, GroupStatus, Health, InSync, Obstacle, poison::Guard},
     metrics::GroupMetrics,
     recovery::fence::Fence,
     state_machine::FileCheck,
@@ -71,7 +71,7 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<GroupMetrics>,
     /// See [`Group::suspend_requests`](super::Group::suspend_requests).
     pub(super) is_suspended: AtomicBool,
-    /// See [`Group::admit_requests_while`](super::Group::admit_requests_while).
+    /// See `GroupExt::admit_requests_while`.
     pub(super) admits_clients: OnceLock<Arc<AtomicBool>>,
     /// Whether the machine has state that only a checkpoint keeps through a restart.
     pub(super) needs_final_checkpoint: AtomicBool,
@@ -121,6 +121,17 @@ impl Shared {
 
     pub(super) fn stop_reason(&self) -> String {
         self.halted().unwrap_or_else(|| "the group has stopped".into())
+    }
+
+    /// Adds to [`GroupStatus::in_sync`] what only the node knows.
+    pub(super) fn in_sync(&self, status: &GroupStatus, max_lag_slots: u64) -> InSync {
+        let is_disk_stalled = self.metrics.disk_stalled.get() > 0;
+        let sync = status.in_sync(max_lag_slots);
+        let stall = (is_disk_stalled && status.halted.is_none()).then_some(Obstacle::DiskStalled);
+        let ahead =
+            (self.slot_ahead_of_log > sync.known).then_some(Obstacle::AheadOfLog(self.slot_ahead_of_log));
+        let obstacle = stall.or(sync.obstacle).or(ahead);
+        InSync { in_sync: obstacle.is_none(), obstacle, ..sync }
     }
 
     pub(super) fn last_status(&self) -> GroupStatus {

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     core::batch,
-    recovery::poison::Skip,
+    recovery::poison::{Skip, scope::replay_run},
     replay::{self, ReplayError},
     snapshot::{Origins, SnapshotHeader},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
@@ -35,7 +35,6 @@ pub struct AppliedEntry {
 
 /// The end of what a subscription has returned. Unlike a slot, it lets any node continue that still has the
 /// next entry. The archive of `paxos-server` stores it.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Position {
     slot: Slot,
@@ -77,63 +76,11 @@ impl Group {
         Subscription { group: self.clone(), from: from_slot, position: None }
     }
 
-    /// Continues after `position`, once this node has applied its slot. `None` if this node has another entry
-    /// there, so that the position belongs to another log.
-    #[doc(hidden)]
-    pub async fn resume(&self, position: Position) -> Result<Option<Subscription>, SubscribeError> {
-        match self.ask_log(position.slot, Wanted::Entries).await {
-            Ok(entries) if entries.first().map(checksum) != Some(position.checksum) => Ok(None),
-            Ok(_) | Err(SubscribeError::Truncated { .. }) => Ok(Some(Subscription {
-                group: self.clone(),
-                from: position.slot.next(),
-                position: Some(position),
-            })),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Waits until this node has applied `slot`, and returns the last applied slot.
-    #[doc(hidden)]
-    pub async fn wait_applied(&self, slot: Slot) -> Result<Slot, SubscribeError> {
-        self.ask_log(slot, Wanted::Applied).await
-    }
-
-    /// The highest commit index that this node has recently heard of, even if it lacks those entries. `None`
-    /// unless it leads or follows a leader.
-    #[doc(hidden)]
-    pub fn known_chosen(&self) -> Option<Slot> {
-        let has_leader = self.0.leader.borrow().is_some();
-        let applied = Slot(self.0.metrics.applied_index.get());
-        has_leader.then(|| lock(&self.0.last_status).replica.known.max(applied))
-    }
-
-    /// After the state machine has [failed](super::PoisonState::Failed), brings `machine`, which is opened as for a
-    /// restart, to the slot before the failure. Blocks while it loads and applies.
-    #[doc(hidden)]
-    pub async fn replay_before_failure(&self, machine: &mut impl StateMachine) -> Result<(), ReplayError> {
-        let failed = |why: &dyn ToString| ReplayError::Machine(MachineError::new(why.to_string()));
-        let remains = self.0.remains.get().ok_or_else(|| failed(&"the state machine has not failed"))?;
-        let store =
-            remains.snapshots.as_ref().and_then(Weak::upgrade).ok_or_else(|| failed(&self.stopped()))?;
-        let SnapshotHeader { upto, origins, .. } =
-            replay::start(&*store, self.id(), remains.trimmed, machine)?;
-        let position = Some(Position { slot: upto, origins, checksum: 0 });
-        let mut subscription = Subscription { group: self.clone(), from: upto.next(), position };
-        let mut done = upto;
-        while done < remains.last {
-            for AppliedEntry { slot, commands, skipped } in
-                subscription.next().await.map_err(|why| failed(&why))?
-            {
-                done = slot;
-                if slot > machine.applied() {
-                    replay::apply(machine, Chosen { upto: slot, commands: &commands }, skipped)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn ask_log<T>(&self, slot: Slot, wanted: fn(Reply<T>) -> Wanted) -> Result<T, SubscribeError> {
+    pub(super) async fn ask_log<T>(
+        &self,
+        slot: Slot,
+        wanted: fn(Reply<T>) -> Wanted,
+    ) -> Result<T, SubscribeError> {
         // A witness cannot know whether a command will be skipped.
         if self.0.is_witness {
             return Err(SubscribeError::Stopped(
@@ -180,12 +127,51 @@ impl Subscription {
             }
         }
     }
+}
 
-    /// Valid after [`next`](Self::next) has returned entries.
-    #[doc(hidden)]
-    pub fn position(&self) -> Position {
-        self.position.clone().unwrap_or_default()
+/// Continues after `position`, once this node has applied its slot. `None` if this node has another entry
+/// there, so that the position belongs to another log.
+pub async fn resume(group: &Group, position: Position) -> Result<Option<Subscription>, SubscribeError> {
+    match group.ask_log(position.slot, Wanted::Entries).await {
+        Ok(entries) if entries.first().map(checksum) != Some(position.checksum) => Ok(None),
+        Ok(_) | Err(SubscribeError::Truncated { .. }) => Ok(Some(Subscription {
+            group: group.clone(),
+            from: position.slot.next(),
+            position: Some(position),
+        })),
+        Err(error) => Err(error),
     }
+}
+
+/// After the state machine has [failed](super::PoisonState::Failed), brings `machine`, which is opened as for a
+/// restart, to the slot before the failure. Blocks while it loads and applies.
+pub async fn replay_before_failure(
+    group: &Group,
+    machine: &mut impl StateMachine,
+) -> Result<(), ReplayError> {
+    let failed = |why: &dyn ToString| ReplayError::Machine(MachineError::new(why.to_string()));
+    let remains = group.0.remains.get().ok_or_else(|| failed(&"the state machine has not failed"))?;
+    let store = remains.snapshots.as_ref().and_then(Weak::upgrade).ok_or_else(|| failed(&group.stopped()))?;
+    let SnapshotHeader { upto, origins, .. } = replay::start(&*store, group.id(), remains.trimmed, machine)?;
+    let position = Some(Position { slot: upto, origins, checksum: 0 });
+    let mut subscription = Subscription { group: group.clone(), from: upto.next(), position };
+    let mut done = upto;
+    while done < remains.last {
+        for AppliedEntry { slot, commands, skipped } in
+            subscription.next().await.map_err(|why| failed(&why))?
+        {
+            done = slot;
+            if slot > machine.applied() {
+                replay_run(machine, Chosen { upto: slot, commands: &commands }, skipped)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Valid after [`next`](Subscription::next) has returned entries.
+pub fn position(subscription: &Subscription) -> Position {
+    subscription.position.clone().unwrap_or_default()
 }
 
 impl Position {

@@ -24,7 +24,7 @@ use crate::{
     forward_state_machine,
     node::Group,
     state_machine::{Chosen, MachineError, StateMachine},
-    typed::{Typed, TypedError, TypedGroup, TypedStateMachine},
+    typed::{Typed, TypedError, TypedStateMachine, group::TypedGroup},
     types::Slot,
 };
 

@@ -163,7 +163,6 @@ impl Map {
     }
 
     /// Whether `group` lacks a voter that one of the nodes has the space for.
-    #[doc(hidden)]
     pub fn can_grow(&self, group: &GroupEntry) -> bool {
         let mut others = self.nodes.iter().filter(|(node, _)| !group.voters.contains(node));
         group.voters.len() < self.policy.voters

@@ -65,8 +65,7 @@ mod steps;
 #[cfg(all(test, feature = "runtime"))]
 mod tests;
 #[cfg(feature = "runtime")]
-#[doc(hidden)]
-pub mod voters;
+pub(crate) mod voters;
 
 pub use self::map::{GroupEntry, MAX_GROUPS, Map, Move, NodeEntry, Policy, Reason};
 #[cfg(feature = "runtime")]

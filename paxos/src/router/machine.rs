@@ -21,12 +21,10 @@ use super::{
     snapshot::{Frozen, Part, cannot_read, read_ids},
 };
 use crate::{
-    comparison::RowDigests,
-    interpreter::Interpreter,
     recovery::poison::scope,
     state_machine::{
         ApplyCommand, Chosen, Contents, DigestSource, Digests, MachineError, ParallelReader, Persistent,
-        QueryError, SnapshotSource, StateMachine, Visit,
+        QueryError, SnapshotSource, StateMachine, Visit, interpreter::Interpreter, row_digests::RowDigests,
     },
     types::Slot,
 };

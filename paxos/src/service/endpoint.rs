@@ -26,19 +26,14 @@ pub trait Endpoint: Send + Sync + 'static {
     /// Executes a command at most once, retrying through failures. Calls keep their order only if this does.
     async fn call(&self, command: Bytes) -> Result<Bytes, Error>;
 
-    /// [`call`](Self::call) for a command that decodes, and needs this version of the service.
-    #[doc(hidden)]
-    fn call_checked(&self, command: Bytes, _version: u32) -> PendingReply<'_> {
-        self.call(command)
-    }
-
     /// Answers a query.
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error>;
 
     /// Without a cursor, this is a linearizable query. With one, it waits until the answer may differ, and need not retry.
-    #[doc(hidden)]
+    ///
+    /// Override it only to pass both arguments on to another endpoint. The default polls.
     async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), Error> {
-        Cursor::poll(self, query, after).await
+        poll(self, query, after).await
     }
 }
 
@@ -51,18 +46,16 @@ pub struct Cursor {
     pub(super) seen: Option<(u64, u64)>,
 }
 
-impl Cursor {
-    /// [`Endpoint::watch`] for a node that cannot wait.
-    pub async fn poll(
-        endpoint: &(impl Endpoint + ?Sized),
-        query: Bytes,
-        after: Option<Self>,
-    ) -> Result<(Bytes, Self), Error> {
-        if after.is_some_and(|cursor| cursor.seen.is_some()) {
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok((endpoint.query(Read::Linearizable, query).await?, Self { epoch: 0, seen: Some((0, 0)) }))
+/// [`Endpoint::watch`] for a node that cannot wait.
+pub async fn poll(
+    endpoint: &(impl Endpoint + ?Sized),
+    query: Bytes,
+    after: Option<Cursor>,
+) -> Result<(Bytes, Cursor), Error> {
+    if after.is_some_and(|cursor| cursor.seen.is_some()) {
+        sleep(POLL_INTERVAL).await;
     }
+    Ok((endpoint.query(Read::Linearizable, query).await?, Cursor { epoch: 0, seen: Some((0, 0)) }))
 }
 
 pub(super) fn hash(answer: &[u8]) -> u64 {

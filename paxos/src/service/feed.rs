@@ -5,7 +5,7 @@ use std::{collections::VecDeque, fmt, marker::PhantomData};
 use super::{
     error::{Error, rejected},
     format::Query,
-    handle::Handle,
+    handle::{Handle, endpoint},
     history::{Page, Position, Record},
     watch::Waiter,
 };
@@ -53,7 +53,7 @@ pub enum FeedError {
 impl<S: Service> Feed<S> {
     /// Follows the commands after a position.
     pub fn new(handle: &Handle<S>, after: Position) -> Self {
-        Self { waiter: Waiter::new(handle.endpoint()), after, fetched: VecDeque::new(), service: PhantomData }
+        Self { waiter: Waiter::new(endpoint(handle)), after, fetched: VecDeque::new(), service: PhantomData }
     }
 
     /// Follows the commands that are executed from now on.

@@ -5,11 +5,12 @@ use std::{fmt, marker::PhantomData, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    endpoint::Endpoint,
+    endpoint::{Endpoint, PendingReply},
     error::{Error, decode_answer, rejected},
     format::Query,
     history::Position,
     idempotency::{IdempotencyKey, Refusal},
+    local::Local,
     watch::Watch,
 };
 use crate::{
@@ -24,14 +25,42 @@ use crate::{
 /// In a node, get one from [`Replica::handle`](super::Replica::handle), and in another process from
 /// `paxos_transports::client::connect`. Clones are cheap, and any number of requests may run concurrently.
 pub struct Handle<S> {
-    endpoint: Arc<dyn Endpoint>,
+    route: Route,
     service: PhantomData<fn(S)>,
+}
+
+#[derive(Clone)]
+enum Route {
+    /// To this node's replica, which need not decode a command again to find its version.
+    Local(Arc<Local>),
+    Other(Arc<dyn Endpoint>),
+}
+
+impl Route {
+    fn call(&self, command: Bytes, version: u32) -> PendingReply<'_> {
+        match self {
+            Self::Local(local) => local.call_checked(command, version),
+            Self::Other(endpoint) => endpoint.call(command),
+        }
+    }
+}
+
+/// For a server that passes on encoded requests.
+pub fn endpoint<S>(handle: &Handle<S>) -> Arc<dyn Endpoint> {
+    match &handle.route {
+        Route::Local(local) => local.clone(),
+        Route::Other(endpoint) => endpoint.clone(),
+    }
 }
 
 impl<S: Service> Handle<S> {
     /// A handle that sends its requests to `endpoint`.
     pub fn new(endpoint: impl Endpoint) -> Self {
-        Self { endpoint: Arc::new(endpoint), service: PhantomData }
+        Self { route: Route::Other(Arc::new(endpoint)), service: PhantomData }
+    }
+
+    pub(super) fn local(local: Local) -> Self {
+        Self { route: Route::Local(Arc::new(local)), service: PhantomData }
     }
 
     /// Executes a command exactly once, and returns its reply when it is durable on a majority.
@@ -45,11 +74,11 @@ impl<S: Service> Handle<S> {
         &self,
         command: &S::Command,
     ) -> impl Future<Output = Result<S::Reply, Error>> + Send + use<S> {
-        let endpoint = self.endpoint.clone();
+        let route = self.route.clone();
         let encoded = Self::encode(command);
         async move {
             let (command, version) = encoded?;
-            Self::decode(&endpoint.call_checked(command, version).await?)
+            Self::decode(&route.call(command, version).await?)
         }
     }
 
@@ -61,7 +90,7 @@ impl<S: Service> Handle<S> {
         key: K,
         command: &S::Command,
     ) -> impl Future<Output = Result<S::Reply, Error>> + Send + use<S, K> {
-        let endpoint = self.endpoint.clone();
+        let route = self.route.clone();
         let key = key.into();
         let encoded = Self::encode(command).map(|(bytes, version)| {
             let Some(key) = &key else { return (bytes, version) };
@@ -70,10 +99,10 @@ impl<S: Service> Handle<S> {
         });
         async move {
             let (command, version) = encoded?;
-            let reply = match endpoint.call_checked(command.clone(), version).await {
+            let reply = match route.call(command.clone(), version).await {
                 // Only the session has lost it.
                 Err(Error::ReplyLost) if key.is_some() => {
-                    endpoint.call_checked(command, version).await.map_err(|_| Error::ReplyLost)?
+                    route.call(command, version).await.map_err(|_| Error::ReplyLost)?
                 }
                 reply => reply?,
             };
@@ -110,7 +139,7 @@ impl<S: Service> Handle<S> {
         read: Read,
         query: &S::Query,
     ) -> impl Future<Output = Result<S::Answer, Error>> + Send + use<S> {
-        let endpoint = self.endpoint.clone();
+        let endpoint = endpoint(self);
         let query = encode_query(query).map_err(rejected);
         async move { decode_answer(&endpoint.query(read, query?).await?) }
     }
@@ -121,7 +150,7 @@ impl<S: Service> Handle<S> {
         &self,
         query: &S::Query,
     ) -> impl Future<Output = Result<(S::Answer, Position), Error>> + Send + use<S> {
-        let endpoint = self.endpoint.clone();
+        let endpoint = endpoint(self);
         let query = encode_query(query).map_err(rejected);
         async move {
             Self::require_feed()?;
@@ -134,7 +163,7 @@ impl<S: Service> Handle<S> {
 
     /// Follows the answer to a query, without polling. Give it a [topic](Service::topic) if there are many watches.
     pub fn watch(&self, query: &S::Query) -> Watch<S> {
-        Watch::new(self.endpoint.clone(), encode_query(query).map_err(rejected))
+        Watch::new(endpoint(self), encode_query(query).map_err(rejected))
     }
 
     /// Returns the first answer of a new [watch](Self::watch) that satisfies `condition`, or its first error.
@@ -154,12 +183,6 @@ impl<S: Service> Handle<S> {
         }
     }
 
-    /// For a server that passes on encoded requests.
-    #[doc(hidden)]
-    pub fn endpoint(&self) -> Arc<dyn Endpoint> {
-        self.endpoint.clone()
-    }
-
     pub(super) fn require_feed() -> Result<(), Error> {
         if S::FEED_BYTES == 0 {
             return Err(Error::Rejected("the service has no feed; set its `FEED_BYTES`".into()));
@@ -170,7 +193,7 @@ impl<S: Service> Handle<S> {
 
 impl<S> Clone for Handle<S> {
     fn clone(&self) -> Self {
-        Self { endpoint: self.endpoint.clone(), service: PhantomData }
+        Self { route: self.route.clone(), service: PhantomData }
     }
 }
 

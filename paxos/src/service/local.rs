@@ -73,21 +73,8 @@ impl Local {
         }
     }
 
-    async fn evaluate(&self, subscription: &Subscription<'_>, query: &Bytes) -> Result<Evaluated, ReadError> {
-        // A replica that has stopped fails the watch at its next step.
-        let progress = subscription.progress().unwrap_or_default();
-        let answer = self.group.query(STALE, query.clone()).await?;
-        Ok(Evaluated { hash: hash(&answer), answer, progress })
-    }
-}
-
-#[async_trait]
-impl Endpoint for Local {
-    async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
-        self.call_checked(command, u32::MAX).await
-    }
-
-    fn call_checked(&self, command: Bytes, version: u32) -> PendingReply<'_> {
+    /// [`Endpoint::call`] for a command that decodes, and needs this version of the service.
+    pub(super) fn call_checked(&self, command: Bytes, version: u32) -> PendingReply<'_> {
         self.intake.expect(version);
         Box::pin(async move {
             // The batcher would retry until the deadline.
@@ -106,6 +93,20 @@ impl Endpoint for Local {
             let began = self.leaders.now();
             self.session.call(command).await.map_err(|error| self.leaders.explain(began, error.into()))
         })
+    }
+
+    async fn evaluate(&self, subscription: &Subscription<'_>, query: &Bytes) -> Result<Evaluated, ReadError> {
+        // A replica that has stopped fails the watch at its next step.
+        let progress = subscription.progress().unwrap_or_default();
+        let answer = self.group.query(STALE, query.clone()).await?;
+        Ok(Evaluated { hash: hash(&answer), answer, progress })
+    }
+}
+
+#[async_trait]
+impl Endpoint for Local {
+    async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
+        self.call_checked(command, u32::MAX).await
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {

@@ -27,12 +27,11 @@ use super::{
 };
 use crate::{
     forward_state_machine,
-    interpreter::Interpreter,
     recovery::poison::scope,
     sessions::Sessions,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, Digests, FileCheck, MachineError, ParallelReader, Persistent,
-        Provenance, QueryError, SnapshotSource, StateMachine,
+        Provenance, QueryError, SnapshotSource, StateMachine, interpreter::Interpreter,
     },
     support::{splitmix::mix, unwind::lock},
     typed::{
@@ -94,13 +93,6 @@ impl<S: Service> Machine<S> {
             observer: None,
             service: PhantomData,
         }
-    }
-
-    /// For a restored state that is about to bootstrap a new cluster.
-    #[doc(hidden)]
-    pub fn set_time_back_to(&mut self, time_ms: u64) {
-        self.state.set_back_to(time_ms);
-        self.install(self.state);
     }
 
     #[cfg(all(test, feature = "testing"))]
@@ -327,6 +319,12 @@ impl<S: Service> StateMachine for Machine<S> {
 }
 
 /// The state is saved and replayed together with the session table.
+/// For a restored state that is about to bootstrap a new cluster.
+pub fn set_time_back_to<S: Service>(machine: &mut Machine<S>, time_ms: u64) {
+    machine.state.set_back_to(time_ms);
+    machine.install(machine.state);
+}
+
 impl<S: Service> Persistent for Machine<S> {
     fn provenance(&mut self) -> Option<Provenance> {
         self.sessions.persistent()?.provenance()

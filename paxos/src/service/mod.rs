@@ -72,7 +72,7 @@
 //! | part | what it adds |
 //! |---|---|
 //! | `StateMachine`, `Group` | commands and queries as bytes, executed at most once per proposal |
-//! | `typed::Typed`, `typed::TypedGroup` | typed commands |
+//! | `typed::Typed`, `typed::encode_command`, `typed::decode_reply` | typed commands |
 //! | `sessions::Sessions`, `sessions::SessionClient`, `client::Client` | retries that execute exactly once |
 //!
 //! A proposal waits indefinitely for a leader, unless you use `Group::propose_within`. After an error, retry it
@@ -85,26 +85,26 @@
 //! command.
 
 mod effects;
-mod endpoint;
+pub(crate) mod endpoint;
 mod error;
 mod evaluations;
 mod executor;
 mod feed;
 pub(crate) mod format;
 mod gate;
-mod handle;
+pub(crate) mod handle;
 mod history;
-mod idempotency;
+pub(crate) mod idempotency;
 mod intake;
 mod key_monitor;
-mod leader_history;
+pub(crate) mod leader_history;
 mod leading;
 mod local;
-mod machine;
+pub(crate) mod machine;
 mod outages;
 mod published;
 mod reader;
-mod replica;
+pub(crate) mod replica;
 pub(crate) mod state;
 mod streak;
 #[cfg(all(test, feature = "testing"))]
@@ -114,15 +114,10 @@ mod versions;
 mod watch;
 mod watchers;
 
-#[doc(hidden)]
+#[cfg(feature = "testing")]
+pub(crate) use self::format::{raise, stamp};
 pub use self::{
-    endpoint::Cursor,
-    format::{raise, stamp, time_of},
-    idempotency::KeptReplies,
-    leader_history::LeaderHistory,
-};
-pub use self::{
-    endpoint::Endpoint,
+    endpoint::{Cursor, Endpoint},
     error::Error,
     feed::{Change, Feed, FeedError},
     format::payload,

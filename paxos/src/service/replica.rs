@@ -31,7 +31,7 @@ use super::{
 use crate::{
     alarm::AlarmKind,
     error::{ProposeError, ReadError},
-    node::{Group, Node, NodeError, Read},
+    node::{Group, Node, NodeError, Read, ext::GroupExt as _},
     planted::{self, Bug},
     sessions::{Batcher, ClientOptions, Link, Proposer},
     state_machine::StateMachine,
@@ -122,7 +122,7 @@ impl<S: Service> Replica<S> {
             version_of: version_of::<S>,
         };
         let local = spawn_tasks(&gate, sender, applied.clone(), topic_of::<S>);
-        Ok(Self { handle: Handle::new(local), group: gate.group.clone(), gate: Opaque::new(gate), applied })
+        Ok(Self { handle: Handle::local(local), group: gate.group.clone(), gate: Opaque::new(gate), applied })
     }
 
     /// Announces the service's version, as [`start`](Self::start) does. With [placement](crate::placement), call this
@@ -155,35 +155,6 @@ impl<S: Service> Replica<S> {
         self.handle.clone()
     }
 
-    /// Fails the current and all later watches and feeds at this replica, so that they do not delay a shutdown.
-    #[doc(hidden)]
-    pub fn end_watches(&self) {
-        self.gate.published.watchers.close("this node is shutting down".into());
-    }
-
-    /// For one client in another process.
-    #[doc(hidden)]
-    pub fn link(&self) -> Arc<dyn Link> {
-        Arc::new(Intake::new(Gate::clone(&self.gate)))
-    }
-
-    /// For a client in another process. The query is submitted at the call.
-    #[doc(hidden)]
-    pub fn query_encoded(
-        &self,
-        read: Read,
-        query: Bytes,
-    ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<S> {
-        Published::query(self.gate.published.clone(), Box::new(self.group.clone()), read, query)
-    }
-
-    /// The time in Unix milliseconds and the encoded command of this replica's timer.
-    #[doc(hidden)]
-    pub async fn timer(&self) -> Result<Option<(u64, Bytes)>, ReadError> {
-        let answer = self.group.query(Read::Linearizable, Query::Timer.encode()).await?;
-        Ok(Timer::decode(answer).map(|timer| (timer.at_ms, timer.command)))
-    }
-
     /// Why the service's [timer](crate::typed::TypedStateMachine::timer) has not run for a while. A follower does not know.
     pub fn timer_alarm(&self) -> Option<String> {
         self.group.alarms().text(AlarmKind::TimerFails)
@@ -212,13 +183,38 @@ impl<S: Service> Replica<S> {
     }
 }
 
+/// Fails the current and all later watches and feeds at the replica, so that they do not delay a shutdown.
+pub fn end_watches<S: Service>(replica: &Replica<S>) {
+    replica.gate.published.watchers.close("this node is shutting down".into());
+}
+
+/// For one client in another process.
+pub fn link<S: Service>(replica: &Replica<S>) -> Arc<dyn Link> {
+    Arc::new(Intake::new(Gate::clone(&replica.gate)))
+}
+
+/// For a client in another process. The query is submitted at the call.
+pub fn query_encoded<S: Service>(
+    replica: &Replica<S>,
+    read: Read,
+    query: Bytes,
+) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<S> {
+    Published::query(replica.gate.published.clone(), Box::new(replica.group.clone()), read, query)
+}
+
+/// The time in Unix milliseconds and the encoded command of the replica's timer.
+pub async fn timer<S: Service>(replica: &Replica<S>) -> Result<Option<(u64, Bytes)>, ReadError> {
+    let answer = replica.group.query(Read::Linearizable, Query::Timer.encode()).await?;
+    Ok(Timer::decode(answer).map(|timer| (timer.at_ms, timer.command)))
+}
+
 /// Accepts the commands of sessions in other processes. It rejects those that this node cannot decode, and those
 /// that need a version that is not active.
 impl<S: Service> Proposer for Replica<S> {
     async fn propose_all(&self, commands: Vec<Bytes>, timeout: Duration) -> Vec<Result<Bytes, ProposeError>> {
         let began = Instant::now();
         let _ = time::timeout(timeout, self.gate.wait_until_decided(&commands)).await;
-        self.link().propose(commands, timeout.saturating_sub(began.elapsed())).await
+        link(self).propose(commands, timeout.saturating_sub(began.elapsed())).await
     }
 
     fn node(&self) -> Option<NodeId> {

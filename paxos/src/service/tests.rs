@@ -223,7 +223,7 @@ fn a_replica_with_a_snapshot_of_0_2_3_has_the_same_tokens_from_the_next_version_
         loaded.restore(replayed.applied(), &mut &old[..]).unwrap();
         assert_eq!(loaded.digest(), replayed.digest());
 
-        let next = [super::raise(2, loaded.published.state().time_of_raise(clock_ms))];
+        let next = [format::raise(2, loaded.published.state().time_of_raise(clock_ms))];
         assert_eq!(apply(&mut loaded, &next), apply(&mut replayed, &next));
         assert_eq!(snapshot(&loaded), snapshot(&replayed));
     }
@@ -264,7 +264,7 @@ fn a_time_that_was_set_back_stays_there_while_the_tokens_rise() {
     let mut machine = machine::<2>();
     apply(&mut machine, &[format::raise(1, 9_000_000)]).unwrap();
     let before = machine.published.state().stamp(0);
-    machine.set_time_back_to(100);
+    super::machine::set_time_back_to(&mut machine, 100);
     let next = format::raise(2, machine.published.state().time_of_raise(200));
     apply(&mut machine, &[next]).unwrap();
     let after = machine.published.state().stamp(0);

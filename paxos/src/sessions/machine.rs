@@ -14,11 +14,10 @@ use super::{
 };
 use crate::{
     forward_state_machine,
-    interpreter::Interpreter,
     recovery::poison::scope,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, Digests, FileCheck, MachineError, Persistent, Provenance,
-        SnapshotSource, StateMachine,
+        SnapshotSource, StateMachine, interpreter::Interpreter,
     },
     types::Slot,
 };

@@ -59,7 +59,7 @@
 
 mod answers;
 #[cfg(feature = "runtime")]
-mod batcher;
+pub(crate) mod batcher;
 #[cfg(feature = "runtime")]
 mod client;
 mod limits;
@@ -75,8 +75,7 @@ mod tests;
 mod wire;
 
 #[cfg(feature = "runtime")]
-#[doc(hidden)]
-pub use self::batcher::{Batcher, Link, Outcomes};
+pub(crate) use self::batcher::{Batcher, Link};
 
 #[cfg(feature = "runtime")]
 pub(crate) use self::wire::BARE;

@@ -2,11 +2,9 @@
 
 use alloc::boxed::Box;
 
-#[doc(hidden)]
-pub use super::row_digests::RowDigests;
 use super::{
     error::MachineError,
-    row_digests::{self, Compared},
+    row_digests::{self, Compared, RowDigests},
 };
 
 /// A frozen state whose digest is computed while the machine continues to apply. See
@@ -89,27 +87,7 @@ impl Digests {
         self.rows.or(self.ordered_items.map(row))
     }
 
-    /// For a key-value state.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn with_rows(self, rows: Option<RowDigests>) -> Self {
-        Self { rows, ..self }
-    }
-
-    /// Whether this or an earlier release computes `digest` for the state.
-    #[doc(hidden)]
-    pub fn includes(&self, digest: u64) -> bool {
-        [self.portable, self.summary()].contains(&digest)
-    }
-
-    /// Whether the states are equal as far as two releases of a service can tell.
-    #[doc(hidden)]
-    pub fn agrees_with(&self, other: &Self) -> bool {
-        row_digests::are_equal(self.compared(), other.compared())
-    }
-
     /// The result of [`DigestSource::compute`].
-    #[doc(hidden)]
     pub fn summary(&self) -> u64 {
         row_digests::summary(self.compared())
     }

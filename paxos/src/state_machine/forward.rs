@@ -42,47 +42,37 @@ use super::interface::StateMachine;
 #[macro_export]
 macro_rules! forward_state_machine {
     ($this:ident $(. $field:tt)+ $(, except $($method:ident),+)? $(,)?) => {
-        $crate::__forward_methods!($this, $this $(. $field)+, [$($($method)+)?]);
+        $crate::forward_state_machine!(@methods $this, $this $(. $field)+, [$($($method)+)?]);
     };
-}
-
-#[deny(clippy::missing_trait_methods, reason = "proves that the macro forwards every method")]
-impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
-    crate::__forward_methods!(self, **self, []);
-}
-
-/// The caller passes `self` as `$this`, because macro hygiene would hide ours from `$inner`.
-#[doc(hidden)]
-#[macro_export]
-macro_rules! __forward_methods {
-    ($this:ident, $inner:expr, $except:tt) => {
-        $crate::__unless_listed! { applied $except
+    // The other rules are private. `self` is passed as `$this`, because macro hygiene would hide ours from `$inner`.
+    (@methods $this:ident, $inner:expr, $except:tt) => {
+        $crate::forward_state_machine! { @unless applied $except
             fn applied(&$this) -> $crate::Slot {
                 $crate::StateMachine::applied(&$inner)
             }
         }
-        $crate::__unless_listed! { apply $except
+        $crate::forward_state_machine! { @unless apply $except
             fn apply(
                 &mut $this,
                 chosen: $crate::Chosen<'_>,
-                replies: &mut ::std::vec::Vec<$crate::__Bytes>,
+                replies: &mut ::std::vec::Vec<$crate::internal::Bytes>,
             ) -> ::core::result::Result<(), $crate::MachineError> {
                 $crate::StateMachine::apply(&mut $inner, chosen, replies)
             }
         }
-        $crate::__unless_listed! { query $except
-            fn query(&$this, query: $crate::__Bytes) -> $crate::__Bytes {
+        $crate::forward_state_machine! { @unless query $except
+            fn query(&$this, query: $crate::internal::Bytes) -> $crate::internal::Bytes {
                 $crate::StateMachine::query(&$inner, query)
             }
         }
-        $crate::__unless_listed! { snapshot $except
+        $crate::forward_state_machine! { @unless snapshot $except
             fn snapshot(
                 &$this,
             ) -> ::core::result::Result<::std::boxed::Box<dyn $crate::SnapshotSource>, $crate::MachineError> {
                 $crate::StateMachine::snapshot(&$inner)
             }
         }
-        $crate::__unless_listed! { restore $except
+        $crate::forward_state_machine! { @unless restore $except
             fn restore(
                 &mut $this,
                 upto: $crate::Slot,
@@ -91,113 +81,113 @@ macro_rules! __forward_methods {
                 $crate::StateMachine::restore(&mut $inner, upto, from)
             }
         }
-        $crate::__unless_listed! { try_query $except
+        $crate::forward_state_machine! { @unless try_query $except
             fn try_query(
                 &$this,
-                query: $crate::__Bytes,
-            ) -> ::core::result::Result<$crate::__Bytes, $crate::QueryError> {
+                query: $crate::internal::Bytes,
+            ) -> ::core::result::Result<$crate::internal::Bytes, $crate::QueryError> {
                 $crate::StateMachine::try_query(&$inner, query)
             }
         }
-        $crate::__unless_listed! { health $except
+        $crate::forward_state_machine! { @unless health $except
             fn health(&$this) -> ::core::result::Result<(), $crate::MachineError> {
                 $crate::StateMachine::health(&$inner)
             }
         }
-        $crate::__unless_listed! { persistent $except
+        $crate::forward_state_machine! { @unless persistent $except
             fn persistent(&mut $this) -> ::core::option::Option<&mut dyn $crate::Persistent> {
                 $crate::StateMachine::persistent(&mut $inner)
             }
         }
-        $crate::__unless_listed! { durable $except
+        $crate::forward_state_machine! { @unless durable $except
             fn durable(&$this) -> $crate::Slot {
                 $crate::StateMachine::durable(&$inner)
             }
         }
-        $crate::__unless_listed! { reaches $except
+        $crate::forward_state_machine! { @unless reaches $except
             fn reaches(&$this) -> $crate::Slot {
                 $crate::StateMachine::reaches(&$inner)
             }
         }
-        $crate::__unless_listed! { may_block $except
+        $crate::forward_state_machine! { @unless may_block $except
             fn may_block(&$this) -> bool {
                 $crate::StateMachine::may_block(&$inner)
             }
         }
-        $crate::__unless_listed! { may_be_slow $except
+        $crate::forward_state_machine! { @unless may_be_slow $except
             fn may_be_slow(&$this, command: &[u8]) -> bool {
                 $crate::StateMachine::may_be_slow(&$inner, command)
             }
         }
-        $crate::__unless_listed! { query_may_be_slow $except
+        $crate::forward_state_machine! { @unless query_may_be_slow $except
             fn query_may_be_slow(&$this, query: &[u8]) -> bool {
                 $crate::StateMachine::query_may_be_slow(&$inner, query)
             }
         }
-        $crate::__unless_listed! { reader $except
+        $crate::forward_state_machine! { @unless reader $except
             fn reader(&$this) -> ::core::option::Option<::std::sync::Arc<dyn $crate::ParallelReader>> {
                 $crate::StateMachine::reader(&$inner)
             }
         }
-        $crate::__unless_listed! { freeze_reader $except
+        $crate::forward_state_machine! { @unless freeze_reader $except
             fn freeze_reader(&$this) -> ::core::option::Option<::std::sync::Arc<dyn $crate::ParallelReader>> {
                 $crate::StateMachine::freeze_reader(&$inner)
             }
         }
-        $crate::__unless_listed! { digest $except
+        $crate::forward_state_machine! { @unless digest $except
             fn digest(&$this) -> ::core::option::Option<u64> {
                 $crate::StateMachine::digest(&$inner)
             }
         }
-        $crate::__unless_listed! { freeze_digest $except
+        $crate::forward_state_machine! { @unless freeze_digest $except
             fn freeze_digest(&$this) -> ::core::option::Option<::std::boxed::Box<dyn $crate::DigestSource>> {
                 $crate::StateMachine::freeze_digest(&$inner)
             }
         }
-        $crate::__unless_listed! { freeze_contents $except
+        $crate::forward_state_machine! { @unless freeze_contents $except
             fn freeze_contents(&$this) -> ::core::option::Option<::std::boxed::Box<dyn $crate::comparison::Contents>> {
                 $crate::StateMachine::freeze_contents(&$inner)
             }
         }
         // A wrapper that may change commands would not pass on those of the interpreter.
-        $crate::__unless_listed! { apply $except
-            fn interpreter(&$this) -> ::core::option::Option<$crate::interpreter::Interpreter> {
+        $crate::forward_state_machine! { @unless apply $except
+            fn interpreter(&$this) -> ::core::option::Option<$crate::internal::Interpreter> {
                 $crate::StateMachine::interpreter(&$inner)
             }
         }
-        $crate::__unless_listed! { digest_is_stable $except
+        $crate::forward_state_machine! { @unless digest_is_stable $except
             fn digest_is_stable(&$this) -> bool {
                 $crate::StateMachine::digest_is_stable(&$inner)
             }
         }
     };
+    // Expands to the method unless its name is in the list. A macro can compare names only with literal rules.
+    (@unless applied [applied $($rest:ident)*] $($method:tt)*) => {};
+    (@unless apply [apply $($rest:ident)*] $($method:tt)*) => {};
+    (@unless query [query $($rest:ident)*] $($method:tt)*) => {};
+    (@unless snapshot [snapshot $($rest:ident)*] $($method:tt)*) => {};
+    (@unless restore [restore $($rest:ident)*] $($method:tt)*) => {};
+    (@unless try_query [try_query $($rest:ident)*] $($method:tt)*) => {};
+    (@unless health [health $($rest:ident)*] $($method:tt)*) => {};
+    (@unless persistent [persistent $($rest:ident)*] $($method:tt)*) => {};
+    (@unless durable [durable $($rest:ident)*] $($method:tt)*) => {};
+    (@unless reaches [reaches $($rest:ident)*] $($method:tt)*) => {};
+    (@unless may_block [may_block $($rest:ident)*] $($method:tt)*) => {};
+    (@unless may_be_slow [may_be_slow $($rest:ident)*] $($method:tt)*) => {};
+    (@unless query_may_be_slow [query_may_be_slow $($rest:ident)*] $($method:tt)*) => {};
+    (@unless reader [reader $($rest:ident)*] $($method:tt)*) => {};
+    (@unless freeze_reader [freeze_reader $($rest:ident)*] $($method:tt)*) => {};
+    (@unless digest [digest $($rest:ident)*] $($method:tt)*) => {};
+    (@unless freeze_digest [freeze_digest $($rest:ident)*] $($method:tt)*) => {};
+    (@unless freeze_contents [freeze_contents $($rest:ident)*] $($method:tt)*) => {};
+    (@unless digest_is_stable [digest_is_stable $($rest:ident)*] $($method:tt)*) => {};
+    (@unless $name:ident [$other:ident $($rest:ident)*] $($method:tt)*) => {
+        $crate::forward_state_machine! { @unless $name [$($rest)*] $($method)* }
+    };
+    (@unless $name:ident [] $($method:tt)*) => { $($method)* };
 }
 
-/// Expands to the method unless its name is in the list. A macro can compare names only with literal rules.
-#[doc(hidden)]
-#[macro_export]
-macro_rules! __unless_listed {
-    (applied [applied $($rest:ident)*] $($method:tt)*) => {};
-    (apply [apply $($rest:ident)*] $($method:tt)*) => {};
-    (query [query $($rest:ident)*] $($method:tt)*) => {};
-    (snapshot [snapshot $($rest:ident)*] $($method:tt)*) => {};
-    (restore [restore $($rest:ident)*] $($method:tt)*) => {};
-    (try_query [try_query $($rest:ident)*] $($method:tt)*) => {};
-    (health [health $($rest:ident)*] $($method:tt)*) => {};
-    (persistent [persistent $($rest:ident)*] $($method:tt)*) => {};
-    (durable [durable $($rest:ident)*] $($method:tt)*) => {};
-    (reaches [reaches $($rest:ident)*] $($method:tt)*) => {};
-    (may_block [may_block $($rest:ident)*] $($method:tt)*) => {};
-    (may_be_slow [may_be_slow $($rest:ident)*] $($method:tt)*) => {};
-    (query_may_be_slow [query_may_be_slow $($rest:ident)*] $($method:tt)*) => {};
-    (reader [reader $($rest:ident)*] $($method:tt)*) => {};
-    (freeze_reader [freeze_reader $($rest:ident)*] $($method:tt)*) => {};
-    (digest [digest $($rest:ident)*] $($method:tt)*) => {};
-    (freeze_digest [freeze_digest $($rest:ident)*] $($method:tt)*) => {};
-    (freeze_contents [freeze_contents $($rest:ident)*] $($method:tt)*) => {};
-    (digest_is_stable [digest_is_stable $($rest:ident)*] $($method:tt)*) => {};
-    ($name:ident [$other:ident $($rest:ident)*] $($method:tt)*) => {
-        $crate::__unless_listed! { $name [$($rest)*] $($method)* }
-    };
-    ($name:ident [] $($method:tt)*) => { $($method)* };
+#[deny(clippy::missing_trait_methods, reason = "proves that the macro forwards every method")]
+impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
+    crate::forward_state_machine!(@methods self, **self, []);
 }

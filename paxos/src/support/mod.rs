@@ -1,5 +1,7 @@
 //! Small utilities that know nothing of the protocol.
 
+#[cfg(feature = "std")]
+pub mod directory;
 #[cfg(feature = "runtime")]
 pub(crate) mod hash;
 #[cfg(feature = "runtime")]

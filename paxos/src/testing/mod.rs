@@ -1,8 +1,7 @@
 //! Conformance suites for the plug-in traits, a deterministic cluster simulator, and a linearizability
 //! checker.
 
-#[doc(hidden)]
-pub mod agreement;
+pub(crate) mod agreement;
 mod contexts;
 pub mod database;
 mod digest;

@@ -32,7 +32,7 @@ pub enum TypedError {
     Malformed(String),
 }
 
-/// Encodes a command as [`TypedGroup::propose`] does, for test suites and callers that only have a [`Group`].
+/// Encodes a command for a conformance suite, or for a [`Group`] that runs a [`Typed`](super::Typed).
 ///
 /// # Errors
 ///
@@ -53,7 +53,7 @@ pub fn decode_command<C: DeserializeOwned>(bytes: &[u8]) -> Result<C, TypedError
     read_command(bytes).map_err(|error| TypedError::Malformed(error.to_string()))
 }
 
-/// Encodes a query as [`TypedGroup::query`] does.
+/// Like [`encode_command`], for a query.
 pub fn encode_query(query: &impl Serialize) -> Result<Bytes, TypedError> {
     let bytes = codec::encode(query).map_err(|error| TypedError::Malformed(error.to_string()))?;
     Ok(bytes.into())

@@ -71,7 +71,7 @@ pub trait Service: 'static {
         Ok(None)
     }
 
-    /// The reply that a database has stored for a command; see [`KeptReplies`](crate::service::KeptReplies).
+    /// The reply that a database has stored for a command; see `KeptReplies`.
     #[doc(hidden)]
     fn kept_reply(&self, _command: &ApplyCommand) -> Option<Bytes> {
         None
@@ -169,42 +169,6 @@ impl<S: Service> Dispatcher<S> {
         command.track(|| context::with_command(command.id, || self.dispatch(command, execute)))
     }
 
-    /// [`apply`](Self::apply) for the kinds of state that had timers in release 0.2.4. Its leaders logged a command that
-    /// is executed only if the `timer` of each replica still returns it.
-    #[doc(hidden)]
-    pub fn apply_to<T>(
-        &self,
-        state: &mut T,
-        logged: &ApplyCommand,
-        timer: impl FnOnce(&mut T) -> Result<Option<(SystemTime, S::Command)>, MachineError>,
-        execute: impl FnOnce(&mut T, S::Command) -> Result<S::Reply, MachineError>,
-    ) -> Result<Bytes, MachineError> {
-        let Some(proposed) = logged.payload.strip_prefix(IF_DUE) else {
-            return self.apply(logged, |command| execute(state, command));
-        };
-        let run = || {
-            let unknown = |_| {
-                MachineError::outdated(
-                    "the log has the command of a timer that this release of the service lacks",
-                )
-            };
-            let command: S::Command = read_command(proposed).map_err(unknown)?;
-            let outcome = match timer(state)?.filter(|(at, _)| *at <= context::now()) {
-                Some((_, due)) if digest(&due) == digest(&command) => Outcome::Ok(execute(state, command)?),
-                // A guess could differ from what the other replicas have done.
-                Some((_, due)) if S::version_of(&due) > context::version() => {
-                    return Err(MachineError::outdated(
-                        "a node of release 0.2.4 has logged a timer's command, which this program cannot check, because its \
-                         `timer` returns a command of an inactive version without asking `service::version()`",
-                    ));
-                }
-                _ => Outcome::Err("no such timer".into()),
-            };
-            Ok(outcome.encode())
-        };
-        logged.track(|| context::with_command(logged.id, run))
-    }
-
     fn dispatch(
         &self,
         command: &ApplyCommand,
@@ -247,6 +211,41 @@ impl<S: Service> Dispatcher<S> {
         };
         Ok(answer.encode())
     }
+}
+
+/// [`Dispatcher::apply`] for the kinds of state that had timers in release 0.2.4. Its leaders logged a command that
+/// is executed only if the `timer` of each replica still returns it.
+pub fn apply_with_timer<S: Service, T>(
+    dispatcher: &Dispatcher<S>,
+    state: &mut T,
+    logged: &ApplyCommand,
+    timer: impl FnOnce(&mut T) -> Result<Option<(SystemTime, S::Command)>, MachineError>,
+    execute: impl FnOnce(&mut T, S::Command) -> Result<S::Reply, MachineError>,
+) -> Result<Bytes, MachineError> {
+    let Some(proposed) = logged.payload.strip_prefix(IF_DUE) else {
+        return dispatcher.apply(logged, |command| execute(state, command));
+    };
+    let run = || {
+        let unknown = |_| {
+            MachineError::outdated(
+                "the log has the command of a timer that this release of the service lacks",
+            )
+        };
+        let command: S::Command = read_command(proposed).map_err(unknown)?;
+        let outcome = match timer(state)?.filter(|(at, _)| *at <= context::now()) {
+            Some((_, due)) if digest(&due) == digest(&command) => Outcome::Ok(execute(state, command)?),
+            // A guess could differ from what the other replicas have done.
+            Some((_, due)) if S::version_of(&due) > context::version() => {
+                return Err(MachineError::outdated(
+                    "a node of release 0.2.4 has logged a timer's command, which this program cannot check, because its \
+                     `timer` returns a command of an inactive version without asking `service::version()`",
+                ));
+            }
+            _ => Outcome::Err("no such timer".into()),
+        };
+        Ok(outcome.encode())
+    };
+    logged.track(|| context::with_command(logged.id, run))
 }
 
 impl<S> Default for Dispatcher<S> {

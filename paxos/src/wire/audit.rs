@@ -20,8 +20,8 @@ use super::{
     writer::FrameWriter,
 };
 use crate::{
-    comparison::RowDigests,
     recovery::listing::{Listing, Scope},
+    state_machine::row_digests::RowDigests,
     types::{GroupId, Identity, NodeId, Slot},
 };
 
@@ -143,7 +143,7 @@ pub(crate) struct Listed {
     pub(crate) listing: Result<Listing, String>,
 }
 
-/// How a replica's state relates to its [interpreter](crate::interpreter).
+/// How a replica's state relates to its [interpreter](crate::state_machine::interpreter).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Standing {
     pub(crate) version: u32,

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use paxos::{NodeId, Read};
+use paxos::{NodeId, Read, internal::GroupExt as _};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::cluster::{Cluster, text};

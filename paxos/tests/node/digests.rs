@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use paxos::{
     Change, Group, Node, NodeId, Quarantine, Read,
-    typed::{Typed, TypedGroup, TypedStateMachine},
+    internal::TypedGroup,
+    typed::{Typed, TypedStateMachine},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use paxos::{
     Chosen, Group, GroupId, MachineError, MemorySnapshots, Node, Read, Slot, SnapshotError, StateMachine,
     alarm::AlarmKind,
+    internal::TypedGroup,
     node::{Condition, Config},
-    typed::{Typed, TypedError, TypedGroup, TypedStateMachine, encode_command},
+    typed::{Typed, TypedError, TypedStateMachine, encode_command},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{

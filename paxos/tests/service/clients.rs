@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
     GroupId, Read,
+    internal::service::endpoint,
     service::{Cursor, Endpoint, Error, Feed, FeedError, Handle},
     typed::Service,
 };
@@ -40,7 +41,7 @@ pub(crate) struct Caller {
 impl Caller {
     pub(crate) fn new(shard: GroupId, handle: &Handle<impl Service>) -> Self {
         Self {
-            handle: Handle::new(AnyRelease(handle.endpoint())),
+            handle: Handle::new(AnyRelease(endpoint(&handle))),
             shard,
             id: fastrand::u32(..),
             submitted: Arc::default(),

@@ -10,6 +10,7 @@ use std::{
 use async_trait::async_trait;
 use paxos::{
     ClusterId, Group, GroupId, Member, Membership, Node, NodeId, SnapshotStore as _,
+    internal::distort_monotonic_clock,
     node::{ClusterClock, Config},
     placement::{self, HostError, Placement},
     service::{Handle, Machine, Origin, Replica},
@@ -135,10 +136,10 @@ impl Cluster {
                 UNIX_EPOCH
                     + Duration::from_millis(millis.saturating_add_signed(*for_wall.clock_error.borrow()))
             })
-            .distort_monotonic_clock(move |_| {
-                for_monotonic.clocks.monotonic(oracle::elapsed()).saturating_sub(origin)
-            })
             .snapshots(hardware.snapshots.clone());
+        let builder = distort_monotonic_clock(builder, move |_| {
+            for_monotonic.clocks.monotonic(oracle::elapsed()).saturating_sub(origin)
+        });
         let is_witness = self.witness == Some(id);
         let builder = if is_witness { builder.witness() } else { builder };
         let node = Arc::new(builder.spawn().await.unwrap());

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use paxos::{Group, GroupId, NodeId, Read, node::Condition};
+use paxos::{Group, GroupId, NodeId, Read, internal::GroupExt as _, node::Condition};
 use paxos_transports::in_process::Faults;
 use tokio::time::sleep;
 
@@ -280,7 +280,7 @@ impl Shard<'_> {
         let settled = async || {
             let mut answers = Vec::new();
             for node in &self.nodes {
-                if !self.group(*node)?.awaits_upgrade() {
+                if self.group(*node)?.condition() != (Condition::Standby { awaits_upgrade: true }) {
                     answers.push(
                         self.cluster.locals(self.id).get(node)?.handle.query(&Query::Rotate(0)).await.ok()?,
                     );

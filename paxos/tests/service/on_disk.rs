@@ -13,7 +13,7 @@ use paxos::{
     Chosen, DigestSource, MachineError, Persistent, Provenance, QueryError, Slot, SnapshotSource,
     StateMachine,
     comparison::{Contents, Digests},
-    interpreter::Interpreter,
+    internal::Interpreter,
     typed::{self, Dispatcher, Service, Typed, TypedStateMachine},
 };
 

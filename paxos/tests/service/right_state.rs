@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
 };
 
-use paxos::{Group, GroupId, SnapshotStore as _, StateMachine, alarm::AlarmKind};
+use paxos::{Group, GroupId, SnapshotStore as _, StateMachine, alarm::AlarmKind, internal::GroupExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{MILLISECOND, SECOND, cluster::Cluster, oracle};

@@ -6,8 +6,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
     NodeId, ProposeError, Read, ReadError, Reason,
-    service::{self, Cursor, Endpoint, Handle, LeaderHistory, UnavailableCause},
-    sessions::{Batcher, Link, Outcomes, SessionError},
+    internal::{
+        Batcher, Link, Outcomes,
+        service::{LeaderHistory, poll},
+    },
+    service::{self, Cursor, Endpoint, Handle, UnavailableCause},
+    sessions::SessionError,
     transport::Peer,
     typed::Service,
 };
@@ -208,7 +212,7 @@ impl Endpoint for Client {
         };
         match answer {
             Some(answer) => Ok(answer?),
-            None => Cursor::poll(self, query.clone(), after).await,
+            None => poll(self, query.clone(), after).await,
         }
     }
 }

@@ -6,10 +6,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use paxos::{
-    NodeId, Reason,
-    service::{LeaderHistory, UnavailableCause},
-};
+use paxos::{NodeId, Reason, internal::service::LeaderHistory, service::UnavailableCause};
 use tokio::{
     sync::watch,
     task::JoinSet,

@@ -15,9 +15,13 @@ use futures_util::{
 };
 use paxos::{
     ClusterId, Group, GroupId, NodeId, ProposeError, Read,
+    internal::{
+        Outcomes,
+        service::{endpoint, link, query_encoded},
+    },
     placement::{Map, Placement},
     service::{Endpoint, Replica},
-    sessions::{Answer, Command, Outcomes},
+    sessions::{Answer, Command},
     typed::{self, TypedError, decode_command},
 };
 use serde::de::DeserializeOwned;
@@ -98,13 +102,13 @@ impl fmt::Debug for Service {
 impl Server {
     /// Offers a service to the handles of other processes; see [`connect`](super::connect).
     pub fn serve_replica<S: typed::Service>(&self, replica: &Replica<S>) {
-        let endpoint = Some(replica.handle().endpoint());
+        let endpoint = Some(endpoint(&replica.handle()));
         let group = replica.group().clone();
         let queried = replica.clone();
-        let query: Arc<Query> = Arc::new(move |read, query| queried.query_encoded(read, query).boxed());
+        let query: Arc<Query> = Arc::new(move |read, query| query_encoded(&queried, read, query).boxed());
         let replica = replica.clone();
         let proposer = move || -> Propose {
-            let link = replica.link();
+            let link = link(&replica);
             Box::new(move |commands, timeout| link.propose(commands, timeout))
         };
         self.add(Service { group, proposer: Arc::new(proposer), endpoint, query: Some(query) });

@@ -6,7 +6,7 @@ use std::{
     mem,
 };
 
-use paxos::{directory, varint};
+use paxos::internal::{directory, varint};
 use rusty_leveldb::{BloomPolicy, FilterPolicy as _};
 
 use super::{

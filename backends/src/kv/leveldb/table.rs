@@ -272,7 +272,7 @@ impl Table {
     fn read_bytes(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         let file = self.directory.files.get_or_insert_with(&self.number, || {
-            paxos::directory::with_descriptors(|| File::open(self.path())).map(Arc::new)
+            paxos::internal::directory::with_descriptors(|| File::open(self.path())).map(Arc::new)
         });
         match file.and_then(|file| read_exact_at(&file, &mut bytes, range.start)) {
             Err(error) if is_loss(&error) => Err(self.damaged()),
@@ -317,7 +317,7 @@ impl Index {
 
 pub(super) fn is_loss(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
-        || paxos::directory::is_media_error(error)
+        || paxos::internal::directory::is_media_error(error)
 }
 
 fn user_key(key: &[u8]) -> &[u8] {

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use paxos::{StorageError, directory};
+use paxos::{StorageError, internal::directory};
 
 use super::{
     block::Entry,

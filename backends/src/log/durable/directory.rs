@@ -22,7 +22,9 @@ use std::{
 };
 
 use paxos::{
-    ClusterId, Identity, NodeId, StorageId, directory, record,
+    ClusterId, Identity, NodeId, StorageId,
+    internal::directory,
+    record,
     storage::{Owner, StorageError},
 };
 

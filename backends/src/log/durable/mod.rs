@@ -181,7 +181,7 @@ impl<E: Engine> Store<E> {
         engine: E,
     ) -> Result<Self, StorageError> {
         let directory = Directory::open(path, backend, owner)?;
-        let overwrites_in_place = paxos::directory::overwrites_in_place(path);
+        let overwrites_in_place = paxos::internal::directory::overwrites_in_place(path);
         let reserved =
             E::OPENING_BYTES.max(if overwrites_in_place { 0 } else { space::MIN_OVERWRITE_RESERVE });
         let [mut reserve, headroom] = [RESERVE, HEADROOM].map(|name| Reserve::open(path, name, reserved));
@@ -336,14 +336,14 @@ impl<E: Engine> Store<E> {
 /// Whether a read has failed because its data is gone. That is damage, which says nothing about later writes.
 pub(crate) fn is_lost_data(error: &StorageError) -> bool {
     let StorageError::Io { cause, .. } = error else { return false };
-    paxos::directory::is_media_error(cause)
+    paxos::internal::directory::is_media_error(cause)
         || matches!(cause.kind(), ErrorKind::UnexpectedEof | ErrorKind::NotFound)
 }
 
 /// Whether space or descriptors have run out, which is no loss of data.
 fn is_shortage(error: &StorageError) -> bool {
     match error {
-        StorageError::Io { cause, .. } => paxos::directory::is_out_of_descriptors(cause),
+        StorageError::Io { cause, .. } => paxos::internal::directory::is_out_of_descriptors(cause),
         other => matches!(other, StorageError::Full { .. }),
     }
 }
@@ -351,7 +351,7 @@ fn is_shortage(error: &StorageError) -> bool {
 /// Fails if a file that is in use has been deleted, or is shorter than `bytes`.
 pub(crate) fn check_file(path: &Path, bytes: u64) -> Result<(), StorageError> {
     use ErrorKind::{InvalidData, NotADirectory, NotFound, StaleNetworkFileHandle};
-    match paxos::directory::check_file(path, bytes) {
+    match paxos::internal::directory::check_file(path, bytes) {
         Err(error)
             if matches!(error.kind(), InvalidData | NotADirectory | NotFound | StaleNetworkFileHandle) =>
         {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use paxos::{
-    directory::{self, DiskSpace},
+    internal::directory::{self, DiskSpace},
     storage::StorageError,
 };
 

@@ -56,7 +56,7 @@ pub(super) fn decode_key(key: &[u8]) -> Option<Key> {
     }
 }
 
-pub(super) use paxos::varint::{put as put_varint, take as take_varint};
+pub(super) use paxos::internal::varint::{put as put_varint, take as take_varint};
 
 pub(super) fn take_bytes<'a>(from: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
     from.split_off(..usize::try_from(length).ok()?)

@@ -9,7 +9,8 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    GroupId, Slot, directory,
+    GroupId, Slot,
+    internal::directory,
     storage::{Finding, StorageError},
 };
 

@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use paxos::{StorageError, directory};
+use paxos::{StorageError, internal::directory};
 use rusty_leveldb::env::RandomAccess;
 
 use crate::log::files::read_exact_at;

@@ -31,9 +31,10 @@ pub(super) struct BlockFile {
 
 impl BlockFile {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let file =
-            paxos::directory::with_descriptors(|| OpenOptions::new().read(true).write(true).open(path))?;
-        let direct = paxos::directory::with_descriptors(|| open_direct(path)).ok();
+        let file = paxos::internal::directory::with_descriptors(|| {
+            OpenOptions::new().read(true).write(true).open(path)
+        })?;
+        let direct = paxos::internal::directory::with_descriptors(|| open_direct(path)).ok();
         Ok(Self { file, direct })
     }
 

@@ -38,7 +38,7 @@ impl Disk {
     }
 
     pub(super) fn create_directory(&mut self, path: &Path) -> Result<(), StorageError> {
-        self.run("creating", path, || match paxos::directory::make_private(path) {
+        self.run("creating", path, || match paxos::internal::directory::make_private(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             created => created,
         })?;
@@ -46,14 +46,14 @@ impl Disk {
     }
 
     pub(super) fn sync_directory(&mut self, path: &Path) -> Result<(), StorageError> {
-        self.run("syncing the directory", path, || paxos::directory::sync(path))
+        self.run("syncing the directory", path, || paxos::internal::directory::sync(path))
     }
 
     /// The names and lengths of the files in a directory.
     pub(super) fn list(&mut self, path: &Path) -> Result<Vec<(String, u64)>, StorageError> {
         self.run("listing", path, || {
             let mut found = Vec::new();
-            for entry in paxos::directory::with_descriptors(|| fs::read_dir(path))? {
+            for entry in paxos::internal::directory::with_descriptors(|| fs::read_dir(path))? {
                 let entry = entry?;
                 if let Ok(name) = entry.file_name().into_string() {
                     found.push((name, entry.metadata()?.len()));
@@ -79,13 +79,16 @@ impl Disk {
     /// Needs no sync, because callers cut off only what a replay would skip.
     pub(super) fn truncate(&mut self, path: &Path, bytes: u64) -> Result<(), StorageError> {
         self.run("truncating", path, || {
-            paxos::directory::with_descriptors(|| fs::File::options().write(true).open(path))?.set_len(bytes)
+            paxos::internal::directory::with_descriptors(|| fs::File::options().write(true).open(path))?
+                .set_len(bytes)
         })
     }
 
     pub(super) fn read_all(&mut self, file: &OpenFile) -> Result<Bytes, StorageError> {
-        self.run("reading", &file.path, || paxos::directory::with_descriptors(|| fs::read(&file.path)))
-            .map(Bytes::from)
+        self.run("reading", &file.path, || {
+            paxos::internal::directory::with_descriptors(|| fs::read(&file.path))
+        })
+        .map(Bytes::from)
     }
 
     pub(super) fn read(&mut self, file: &OpenFile, at: u64, bytes: usize) -> Result<Bytes, StorageError> {

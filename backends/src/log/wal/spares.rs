@@ -17,7 +17,7 @@ use std::{
     time::Instant,
 };
 
-use paxos::{directory, storage::StorageError};
+use paxos::{internal::directory, storage::StorageError};
 
 use super::{
     blocks::{BlockFile, Blocks, whole_blocks},

@@ -11,7 +11,7 @@ use std::{
     path::Path,
 };
 
-use paxos::directory;
+use paxos::internal::directory;
 use xxhash_rust::xxh64::xxh64;
 
 use crate::page_checksums::{Page, Table, positioned::write_at};

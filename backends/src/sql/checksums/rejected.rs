@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
 };
 
-use paxos::directory;
+use paxos::internal::directory;
 
 use crate::page_checksums::Page;
 

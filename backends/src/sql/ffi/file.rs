@@ -11,7 +11,7 @@ use std::{
 };
 
 use libsqlite3_sys as sys;
-use paxos::directory;
+use paxos::internal::directory;
 
 use super::{Hooks, lock};
 use crate::sql::{checksums::Checksums, files};

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_executor::block_on;
-use paxos::{Provenance, Slot, directory};
+use paxos::{Provenance, Slot, internal::directory};
 use sqlx::{
     AssertSqlSafe, SqliteConnection,
     sqlite::{SqliteConnectOptions, SqliteSynchronous},

@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, fs, marker::PhantomData, path::Path, time::Dura
 use paxos::{
     Change, ClusterId, FileSnapshots, Group, GroupId, Member, Membership, Node, NodeError, NodeId, Read,
     StateMachine,
+    internal::{GroupExt as _, TypedGroup},
     sessions::{ClientOptions, SessionClient, Sessions},
     storage::Owner,
-    typed::{Service, TypedGroup, decode_reply, encode_command},
+    typed::{Service, decode_reply, encode_command},
 };
 use paxos_backends::{
     Wal,

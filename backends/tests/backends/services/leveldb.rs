@@ -191,7 +191,7 @@ fn sync(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         File::open(entry?.path())?.sync_all()?;
     }
-    paxos::directory::sync(directory)
+    paxos::internal::directory::sync(directory)
 }
 
 #[test]

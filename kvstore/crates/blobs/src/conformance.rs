@@ -174,7 +174,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
 pub fn check_power_failures(test: &str, open: impl Fn(&Path) -> io::Result<Arc<dyn BlobStore>>) {
     use std::{array, sync::LazyLock};
 
-    use paxos::testing::storage::crashes::{Script, run_as_test, run_script};
+    use paxos::internal::testing::{Script, run_as_test, run_script};
 
     const BLOBS: usize = 4;
     /// More than an LSM tree is likely to keep in its memtable.

@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt, io, panic, path::Path, str::FromStr, sync::Arc};
 
-use paxos::{directory, plugins::Plugins};
+use paxos::{internal::directory, plugins::Plugins};
 
 use crate::{BlobPlugin, BlobStore};
 

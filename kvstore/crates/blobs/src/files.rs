@@ -15,7 +15,7 @@ pub(crate) fn disk_usage(path: &Path) -> io::Result<u64> {
         if !metadata.is_dir() {
             return Ok(allocated(&metadata));
         }
-        paxos::directory::with_descriptors(|| fs::read_dir(path))?
+        paxos::internal::directory::with_descriptors(|| fs::read_dir(path))?
             .map(|entry| disk_usage(&entry?.path()))
             .sum()
     });

@@ -39,8 +39,11 @@ pub(in crate::cli) fn run(file: &Path, directory: &Path, serve: &Command) -> Res
     std::fs::create_dir_all(directory).context(cannot_write(directory))?;
     for (name, text, advice) in files {
         let path = directory.join(name);
-        let mut options =
-            if name == CONFIG_FILE { std::fs::File::options() } else { paxos::directory::private() };
+        let mut options = if name == CONFIG_FILE {
+            std::fs::File::options()
+        } else {
+            paxos::internal::directory::private()
+        };
         let new = options.write(true).create_new(true).open(&path);
         new.and_then(|mut new| new.write_all(text.as_bytes())).context(cannot_write(&path))?;
         print_line!("wrote {}: {advice}", path.display());

@@ -106,7 +106,10 @@ impl GivenPassword {
         for attempt in 0_u64.. {
             let file = self.file.clone();
             let text = record.encode();
-            match platform.blocking(move || paxos::directory::replace_file(&file, text.as_bytes())).await {
+            match platform
+                .blocking(move || paxos::internal::directory::replace_file(&file, text.as_bytes()))
+                .await
+            {
                 Ok(Err(error)) if attempt == 0 => {
                     tracing::warn!(%error, "cannot write {}; retrying", self.file.display());
                 }

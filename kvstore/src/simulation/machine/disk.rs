@@ -10,7 +10,7 @@ use std::{
 };
 
 use kvstore_blobs::MemoryBlobs;
-use paxos::{Incarnation, MemorySnapshots, directory::DiskSpace};
+use paxos::{Incarnation, MemorySnapshots, internal::directory::DiskSpace};
 use paxos_backends::MemoryDisk;
 use tempfile::TempDir;
 

@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use kvstore_blobs::Engine;
 use kvstore_engine::ValueCache;
 use paxos::{
-    SnapshotError, SnapshotStore, Storage, StorageError, Transport, TransportError, directory::DiskSpace,
-    storage::Owner,
+    SnapshotError, SnapshotStore, Storage, StorageError, Transport, TransportError,
+    internal::directory::DiskSpace, storage::Owner,
 };
 use paxos_backends::{Backend, Memory};
 use paxos_server::internal::{self, Answer, CONNECT_TIMEOUT, Listener};

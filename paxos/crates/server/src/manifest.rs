@@ -195,8 +195,8 @@ pub(crate) fn is_first_start(directory: &Path) -> bool {
 
 pub(crate) fn begin_first_start(directory: &Path) -> Result<(), StartError> {
     let create = || {
-        paxos::directory::create(directory)?;
-        paxos::directory::replace_file(&directory.join(FIRST_START), b"")
+        paxos::internal::directory::create(directory)?;
+        paxos::internal::directory::replace_file(&directory.join(FIRST_START), b"")
     };
     create().map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
 }
@@ -205,8 +205,8 @@ pub(crate) fn end_first_start(directory: &Path) -> Result<(), StartError> {
     if !is_first_start(directory) {
         return Ok(());
     }
-    let removed =
-        fs::remove_file(directory.join(FIRST_START)).and_then(|()| paxos::directory::sync(directory));
+    let removed = fs::remove_file(directory.join(FIRST_START))
+        .and_then(|()| paxos::internal::directory::sync(directory));
     removed.map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
 }
 

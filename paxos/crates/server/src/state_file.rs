@@ -5,7 +5,7 @@
 
 use std::{fs, io, path::Path};
 
-use paxos::directory;
+use paxos::internal::directory;
 
 /// With its line feed.
 const CHECKSUM_BYTES: usize = 33;

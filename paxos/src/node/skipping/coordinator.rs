@@ -90,12 +90,6 @@ impl Group {
             sleep(REPEAT / 4).await;
         }
     }
-
-    /// The commands that this replica knows the group to have skipped. The archive of `paxos-server` stores them.
-    #[doc(hidden)]
-    pub fn skipped(&self) -> BTreeSet<(Slot, ProposalId)> {
-        self.0.guard.decided().iter().map(|skip| (skip.slot, skip.command)).collect()
-    }
 }
 
 /// Repeats the request until all members have answered or the timeout elapses.

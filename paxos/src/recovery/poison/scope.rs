@@ -7,7 +7,7 @@ use alloc::{sync::Arc, vec::Vec};
 use core::cell::RefCell;
 use std::thread::LocalKey;
 
-use crate::state_machine::{ApplyCommand, MachineError};
+use crate::state_machine::{ApplyCommand, Chosen, MachineError, StateMachine};
 
 /// Observes which command of a run is executing.
 pub(crate) trait Tracker {
@@ -52,7 +52,6 @@ pub(crate) fn executing(command: Option<&ApplyCommand>) {
 impl MachineError {
     /// Reports a local, temporary failure, such as a full disk, instead of returning it from `apply`. Call it on that thread
     /// before each new attempt. Until `apply` returns, the node raises an alarm and sends clients elsewhere.
-    #[doc(hidden)]
     pub fn report_wait(&self) {
         TRACKER.with_borrow(|tracker| tracker.iter().for_each(|tracker| tracker.waiting(self)));
     }
@@ -84,4 +83,14 @@ pub(crate) fn with_skipped<T>(skipped: Vec<ApplyCommand>, apply: impl FnOnce() -
 /// The commands that were removed from the current run.
 pub(crate) fn skipped() -> Vec<ApplyCommand> {
     SKIPPED.with_borrow(|skipped| if skipped.is_empty() { Vec::new() } else { skipped.clone() })
+}
+
+/// Applies a run from which `skipped` were removed, and discards the replies. Unless `skipped` is empty, the run
+/// must be a single entry.
+pub fn replay_run(
+    machine: &mut dyn StateMachine,
+    chosen: Chosen<'_>,
+    skipped: Vec<ApplyCommand>,
+) -> Result<(), MachineError> {
+    with_skipped(skipped, || machine.apply(chosen, &mut Vec::with_capacity(chosen.commands.len())))
 }

@@ -41,7 +41,7 @@ impl FileSnapshots {
     ) -> Result<Option<(SnapshotHeader, Box<dyn Read + Send>)>, SnapshotError> {
         let files = self.files(group);
         let path = files.directory.join(name);
-        let mut file = match crate::directory::with_descriptors(|| File::open(&path)) {
+        let mut file = match crate::support::directory::with_descriptors(|| File::open(&path)) {
             Ok(file) => BufReader::new(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(failed("opening", &path)(error)),

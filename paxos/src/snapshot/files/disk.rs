@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use crate::directory;
+use crate::support::directory;
 
 /// A file is synced each time it grows by this much. Log syncs wait for other flushes on the same disk, so a
 /// single sync at the end would stall them for the whole snapshot.

@@ -9,8 +9,8 @@ use std::{
 
 use super::{FileSnapshots, failed, lock};
 use crate::{
-    directory,
     snapshot::{Metadata, MetadataStore, SnapshotError},
+    support::directory,
     types::GroupId,
 };
 

@@ -67,7 +67,7 @@ pub struct FileSnapshots {
     directory: PathBuf,
     keep: usize,
     disk: Disk,
-    _lock: crate::directory::Lock,
+    _lock: crate::support::directory::Lock,
     groups: Mutex<BTreeMap<GroupId, Arc<GroupFiles>>>,
     evidence: metadata::OpenFiles,
     poisoned: OnceLock<String>,
@@ -112,8 +112,8 @@ impl FileSnapshots {
         disk.create_directory(&directory).map_err(failed("creating the snapshot directory", &directory))?;
         let lock = lock_directory(&directory)?;
         let close = || {
-            crate::directory::make_existing_directory_private(&directory)?;
-            crate::directory::make_existing_private(&directory.join(LOCK))
+            crate::support::directory::make_existing_directory_private(&directory)?;
+            crate::support::directory::make_existing_private(&directory.join(LOCK))
         };
         close().map_err(failed("restricting the permissions of", &directory))?;
         let store = Self {
@@ -151,7 +151,7 @@ impl FileSnapshots {
     /// earlier process crashed between a rename and its sync.
     fn clean_up(&self) -> Result<(), SnapshotError> {
         self.disk.sync_directory(&self.directory).map_err(failed("syncing", &self.directory))?;
-        let entries = crate::directory::with_descriptors(|| fs::read_dir(&self.directory))
+        let entries = crate::support::directory::with_descriptors(|| fs::read_dir(&self.directory))
             .map_err(failed("listing", &self.directory))?;
         for entry in entries {
             let entry = entry.map_err(failed("listing", &self.directory))?;
@@ -160,7 +160,7 @@ impl FileSnapshots {
             };
             let files = self.files(group);
             // Earlier versions left the permissions to the umask.
-            crate::directory::make_existing_private(&files.directory)
+            crate::support::directory::make_existing_private(&files.directory)
                 .map_err(failed("restricting the permissions of", &files.directory))?;
             self.disk.sync_directory(&files.directory).map_err(failed("syncing", &files.directory))?;
             *lock(&files.made) = true;
@@ -494,7 +494,7 @@ impl GroupFiles {
 
     /// The names of the group's files, ignoring foreign ones.
     fn names(&self) -> Result<Vec<Name>, SnapshotError> {
-        let entries = match crate::directory::with_descriptors(|| fs::read_dir(&self.directory)) {
+        let entries = match crate::support::directory::with_descriptors(|| fs::read_dir(&self.directory)) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(failed("listing", &self.directory)(error)),
@@ -530,8 +530,9 @@ impl GroupFiles {
         let path = self.path(name);
         let reading = failed("reading", &path);
         let open = || {
-            let mut file =
-                crate::directory::with_descriptors(|| OpenOptions::new().read(true).write(true).open(&path))?;
+            let mut file = crate::support::directory::with_descriptors(|| {
+                OpenOptions::new().read(true).write(true).open(&path)
+            })?;
             // After a power failure the tail may be garbage, so keep only the verified prefix.
             let bytes = encoding::verified_bytes(BufReader::new(&file)).min(total);
             file.set_len(bytes)?;
@@ -544,7 +545,7 @@ impl GroupFiles {
 
     /// Classifies a read error as damage, an unsupported format or an I/O error.
     fn unreadable(&self, path: &Path, upto: Slot, error: io::Error) -> SnapshotError {
-        if crate::directory::is_media_error(&error) {
+        if crate::support::directory::is_media_error(&error) {
             return SnapshotError::Damaged { group: self.group, upto, detail: error.to_string() };
         }
         encoding::classify(self.group, upto, &error).unwrap_or_else(|| failed("reading", path)(error))
@@ -575,15 +576,15 @@ impl Write for Writer<'_> {
     }
 }
 
-fn lock_directory(directory: &Path) -> Result<crate::directory::Lock, SnapshotError> {
+fn lock_directory(directory: &Path) -> Result<crate::support::directory::Lock, SnapshotError> {
     let path = directory.join(LOCK);
-    let lock = crate::directory::private()
+    let lock = crate::support::directory::private()
         .write(true)
         .create(true)
         .truncate(false)
         .open(&path)
         .map_err(failed("creating", &path))?;
-    match crate::directory::Lock::acquire(lock) {
+    match crate::support::directory::Lock::acquire(lock) {
         Ok(lock) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
             Err(SnapshotError::Locked { directory: directory.display().to_string() })

@@ -9,7 +9,7 @@ use super::{
     names::{Kind, Name},
 };
 use crate::{
-    directory::{self, DiskSpace},
+    support::directory::{self, DiskSpace},
     types::Slot,
 };
 

@@ -4,7 +4,7 @@ use std::{format, string::String, time::UNIX_EPOCH, vec::Vec};
 
 use crate::{
     recovery::listing::Places,
-    state_machine::{Digests, StateMachine},
+    state_machine::{Digests, StateMachine, row_digests},
 };
 
 const SHOWN_PLACES: usize = 3;
@@ -48,7 +48,7 @@ impl Sample {
     /// The digests decide, because one that the service computes itself may omit a part of the state on purpose.
     pub(super) fn difference(&self, other: &Self) -> Option<String> {
         let [one, two] = [self.digests, other.digests];
-        let is_equal = one.agrees_with(&two)
+        let is_equal = row_digests::are_equal(one.compared(), two.compared())
             && (one.strict == two.strict || one.scheme != two.scheme)
             && (one.epoch.is_none() || self.places == other.places);
         if is_equal {

@@ -78,7 +78,7 @@ pub trait Workload: Sync {
     }
 
     /// Makes the simulator run the machine inside a [`Machine`](crate::service::Machine), at this version.
-    #[doc(hidden)]
+    /// [`OfTyped`](super::OfTyped) does that, and a workload that wraps it must pass this on.
     fn as_service(&self) -> Option<(u32, IntoService<Self::Machine>)> {
         None
     }
@@ -133,7 +133,7 @@ pub trait Auditor {
     /// crash loses the replies to commands that a database already holds.
     fn applied(&mut self, command: &Bytes, reply: &Bytes) -> Result<(), String>;
 
-    #[doc(hidden)]
+    /// What the simulator calls. Override it if the check needs the command's slot or id.
     fn applied_entry(&mut self, entry: &ApplyCommand, reply: &Bytes) -> Result<(), String> {
         self.applied(&entry.payload, reply)
     }

@@ -64,7 +64,7 @@ pub fn check_crashes<M: StateMachine>(
 ) {
     let scratch = tempfile::tempdir().expect("a temporary directory can be created");
     let new = || {
-        let opened = crate::directory::empty(scratch.path()).and_then(|()| open(scratch.path()));
+        let opened = crate::support::directory::empty(scratch.path()).and_then(|()| open(scratch.path()));
         opened.expect("a new machine can be opened")
     };
     let log = Log::new(commands);

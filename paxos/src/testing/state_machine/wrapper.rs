@@ -238,7 +238,7 @@ impl StateMachine for Probe {
     }
 
     /// Not checked, because it is hidden.
-    fn interpreter(&self) -> Option<crate::interpreter::Interpreter> {
+    fn interpreter(&self) -> Option<crate::state_machine::interpreter::Interpreter> {
         None
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use paxos::{
     Chosen, ClusterId, GroupId, Identity, MemorySnapshots, NodeError, Provenance, Read, Slot, StateMachine,
-    node::Obstacle,
+    internal::GroupExt as _, node::Obstacle,
 };
 use tokio::time::sleep;
 

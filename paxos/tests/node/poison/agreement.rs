@@ -6,13 +6,14 @@ use bytes::Bytes;
 use paxos::{
     ApplyCommand, Change, Group, MemorySnapshots, Node, NodeId, ProposeError, Read, ReadError, Slot,
     StateMachine, Storage,
+    internal::{GroupExt as _, TypedGroup},
     node::{Config, Poison, PoisonState, SkipError},
     replay::replay,
     router::{MachineId, Router},
     service::{self, UnavailableCause},
     sessions::{Answer, Call, Command, Sessions},
     snapshot::{Metadata, SnapshotStore as _},
-    typed::{Typed, TypedGroup, encode_command},
+    typed::{Typed, encode_command},
 };
 use tokio::time::{Instant, sleep, timeout};
 

@@ -14,9 +14,10 @@ use std::{
 
 use paxos::{
     ClusterId, FileSnapshots, Group, Member, Membership, Node, NodeId, Read,
+    internal::TypedGroup,
     sessions::{self, Sessions},
     storage::Owner,
-    typed::{Typed, TypedGroup, encode_command},
+    typed::{Typed, encode_command},
 };
 use paxos_backends::Wal;
 use paxos_testkit::{HOST, Processes, free_ports};

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use paxos::{
     GroupId, Read, Slot,
+    internal::TypedGroup,
     node::Config,
-    typed::{Typed, TypedGroup, TypedStateMachine},
+    typed::{Typed, TypedStateMachine},
 };
 
 use super::{catches_up, eager, leave_behind, local_list, write};

@@ -13,7 +13,7 @@ use std::{
 };
 
 use fjall::Database;
-use paxos::directory::with_descriptors;
+use paxos::internal::directory::with_descriptors;
 
 use super::error::to_io;
 

@@ -24,7 +24,7 @@ use fjall::{
     PersistMode,
     config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PinningPolicy},
 };
-use paxos::directory::{check_file, has_data, with_descriptors};
+use paxos::internal::directory::{check_file, has_data, with_descriptors};
 
 use self::{
     error::to_io,
@@ -228,7 +228,7 @@ fn sync_directories(directory: &Path) -> io::Result<()> {
             sync_directories(&path)?;
         }
     }
-    paxos::directory::sync(directory)
+    paxos::internal::directory::sync(directory)
 }
 
 fn keyspace_options() -> KeyspaceCreateOptions {

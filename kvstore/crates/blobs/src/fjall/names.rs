@@ -17,7 +17,7 @@ use std::{
 use fjall::compaction::filter::{
     CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
 };
-use paxos::directory::{self, with_descriptors};
+use paxos::internal::directory::{self, with_descriptors};
 
 /// fjall starts the next blob file once one has this size.
 pub(super) const FILE_BYTES: u64 = 32 << 20;

@@ -12,7 +12,7 @@ use super::error::to_io;
 
 /// The path and the checksum of the current version. `None` if the file that names it is missing or too short.
 pub(super) fn current(keyspace: &Path) -> io::Result<Option<(PathBuf, u128)>> {
-    let bytes = match paxos::directory::with_descriptors(|| fs::read(keyspace.join("current"))) {
+    let bytes = match paxos::internal::directory::with_descriptors(|| fs::read(keyspace.join("current"))) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(None);
         }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::directory::InUse;
+use paxos::internal::directory::InUse;
 use paxos_backends::internal::VerifiedFile;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,

@@ -12,7 +12,7 @@ use std::cell::RefCell;
 
 use bytes::{BufMut, BytesMut};
 
-use paxos::varint::{put as put_varint, take as take_varint};
+use paxos::internal::varint::{put as put_varint, take as take_varint};
 
 /// Identifies an operation. The opcodes of the first release fit in one byte; all later ones are larger.
 pub type Opcode = u32;

@@ -16,7 +16,7 @@ pub(crate) mod patterns;
 pub(crate) mod reply;
 pub(crate) mod slots;
 
-pub(crate) use paxos::varint::{put as put_varint, take as take_varint};
+pub(crate) use paxos::internal::varint::{put as put_varint, take as take_varint};
 pub(crate) mod version;
 
 pub(crate) use self::{

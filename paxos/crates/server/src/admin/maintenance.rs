@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use paxos::NodeId;
+use paxos::{NodeId, internal::NodeExt as _};
 use serde::de::DeserializeOwned;
 
 use super::{

@@ -7,7 +7,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use paxos::{Change, ChangeError, ChangeRejection, Group, Membership, NodeId, ReadError, Role};
+use paxos::{
+    Change, ChangeError, ChangeRejection, Group, Membership, NodeId, ReadError, Role, node::Condition,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -203,7 +205,13 @@ async fn change_group(
     loop {
         // The local membership must include every change that has been acknowledged. A replica that refuses
         // reads leaves that check to the leader, which compares the version.
-        let may_be_stale = replica.withheld().is_some() || replica.awaits_upgrade();
+        let may_be_stale = matches!(
+            replica.condition(),
+            Condition::Unverified
+                | Condition::Disputed
+                | Condition::Withheld
+                | Condition::Standby { awaits_upgrade: true }
+        );
         if !may_be_stale
             && let Err(error) =
                 timeout_at(deadline, replica.read_barrier()).await.unwrap_or(Err(ReadError::Expired))

@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use paxos::{
     Group, Member, Role,
     core::{Standing, Status},
+    internal::GroupExt as _,
     node::{Condition, GroupStatus, Obstacle, PoisonState},
 };
 

@@ -16,8 +16,8 @@ use std::{
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use paxos::{
-    ApplyCommand, Ballot, GroupId, Incarnation, NodeId, ProposalId, Slot,
-    node::{AppliedEntry, Position},
+    ApplyCommand, Ballot, GroupId, Incarnation, NodeId, ProposalId, Slot, internal::subscription::Position,
+    node::AppliedEntry,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

@@ -380,11 +380,11 @@ fn copy_all(from: &Path, to: &Path, skipped: &[&str]) -> Result<(), DirectoryErr
         let from = entry.path();
         let to = to.join(entry.file_name());
         if from.is_dir() {
-            paxos::directory::make_private(&to).map_err(failed("creating", &to))?;
+            paxos::internal::directory::make_private(&to).map_err(failed("creating", &to))?;
             copy_all(&from, &to, skipped)?;
         } else if from.is_file() {
             let copied = File::open(&from).and_then(|mut from| {
-                let mut to = paxos::directory::private().write(true).create_new(true).open(&to)?;
+                let mut to = paxos::internal::directory::private().write(true).create_new(true).open(&to)?;
                 io::copy(&mut from, &mut to)
             });
             copied.map_err(failed("copying", &from))?;

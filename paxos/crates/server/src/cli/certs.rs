@@ -140,7 +140,7 @@ fn issue(directory: &Path, ca: &Authority, name: &str, hosts: &[String], days: u
 fn create(directory: &Path, name: &str, certificate: &str, key: &KeyPair) -> anyhow::Result<()> {
     [("crt", certificate), ("key", &key.serialize_pem())].iter().try_for_each(|(extension, pem)| {
         let path = directory.join(format!("{name}.{extension}"));
-        let file = paxos::directory::private().write(true).create_new(true).open(&path);
+        let file = paxos::internal::directory::private().write(true).create_new(true).open(&path);
         file.and_then(|mut file| file.write_all(pem.as_bytes())).with_context(|| path.display().to_string())
     })
 }

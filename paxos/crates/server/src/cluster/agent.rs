@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use paxos::{
     ClusterId, Group, Member, Membership, NodeId, Role,
-    placement::voters::{self as planner, Health, Observed, Observer, Plan, Policy, Step},
+    internal::voters::{self as planner, Health, Observed, Observer, Plan, Policy, Step},
     storage::Owner,
 };
 use tokio::time::{Instant, sleep};

@@ -6,7 +6,7 @@
 //! | with | pure decisions | their execution |
 //! |---|---|---|
 //! | `--discover` | `census` | `rendezvous` |
-//! | `--voters` | [`paxos::placement::voters`] | `agent`, `rebuild` |
+//! | `--voters` | [`paxos::internal::voters`] | `agent`, `rebuild` |
 //! | `--restore` | [`Phase`](crate::restore::Phase) | `restore`, `promotion` |
 
 mod agent;

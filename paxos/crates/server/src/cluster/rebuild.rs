@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use futures_util::future::join_all;
-use paxos::{ClusterId, Group, Member, NodeId, directory, storage::Owner};
+use paxos::{ClusterId, Group, Member, NodeId, internal::directory, storage::Owner};
 use tokio::time::sleep;
 
 use super::{

@@ -236,7 +236,7 @@ fn disk_token(directory: &Path) -> io::Result<u64> {
         return Ok(token);
     }
     let token = fastrand::u64(..);
-    paxos::directory::create(directory)?;
+    paxos::internal::directory::create(directory)?;
     // It needs no checksum: any number is valid, and another one only makes the node join like a new one.
-    paxos::directory::replace_file(&path, token.to_string().as_bytes()).map(|()| token)
+    paxos::internal::directory::replace_file(&path, token.to_string().as_bytes()).map(|()| token)
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::http::Method;
 use futures_util::future::join_all;
-use paxos::{Group, GroupId, Slot};
+use paxos::{Group, GroupId, Slot, internal::GroupExt as _};
 
 use crate::admin::{LocalNode, View, from_json};
 

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use paxos::{
     Group, MemorySnapshots, Node, SnapshotStore, Storage, StorageError, Transport,
     core::{Config, Lease},
+    internal::distort_monotonic_clock,
     storage::Owner,
 };
 
@@ -97,7 +98,7 @@ pub(super) async fn spawn(
     let builder = match platform.simulated_monotonic_clock() {
         Some(origin) => {
             let platform = platform.clone();
-            builder.distort_monotonic_clock(move |real| {
+            distort_monotonic_clock(builder, move |real| {
                 platform.simulated_monotonic_clock().map_or(real, |now| now.saturating_sub(origin))
             })
         }

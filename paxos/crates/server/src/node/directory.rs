@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use paxos::directory::{self, Lock};
+use paxos::internal::directory::{self, Lock};
 use tempfile::TempDir;
 
 use super::layout::{Kind, Layout};

@@ -5,7 +5,7 @@
 
 use std::{fs, io, path::Path};
 
-use paxos::directory;
+use paxos::internal::directory;
 
 use super::layout::Layout;
 use crate::{

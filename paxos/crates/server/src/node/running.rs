@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use axum::{Router, http::HeaderMap};
-use paxos::{GroupId, NodeId, Slot, metrics::Exposition};
+use paxos::{GroupId, NodeId, Slot, internal::GroupExt as _, metrics::Exposition};
 
 use super::commit_indexes;
 use crate::{

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use paxos::{ApplyCommand, ClusterId, Transport};
+use paxos::{ApplyCommand, ClusterId, Transport, internal::NodeExt as _};
 use paxos_transports::{
     Tcp,
     client::{self, ServerConfig},
@@ -120,7 +120,7 @@ impl Start<'_> {
         let local = Registration(self.local(&launch, &consensus, peers, endpoint));
         consensus.admit_requests_while(local.0.context.state.admission());
         let initial_members = launch.manifest.members.keys().copied().map(paxos::NodeId).collect();
-        consensus.clock().expect_voters(initial_members, local.0.context.state.admission());
+        consensus.expect_voters(initial_members, local.0.context.state.admission());
         let starting = self.starting(&launch, &consensus, &local.0, clients);
         let ((), running) = application.start(&starting).await?;
         if launch.manifest.restore_phase() == Phase::Loading {

@@ -11,8 +11,8 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use paxos::{
-    SnapshotError, SnapshotStore, Storage, StorageError, Transport, directory::DiskSpace, storage::Owner,
-    transport::TransportError,
+    SnapshotError, SnapshotStore, Storage, StorageError, Transport, internal::directory::DiskSpace,
+    storage::Owner, transport::TransportError,
 };
 use paxos_backends::Backend;
 use paxos_transports::tcp::{Introduction, RunId, Security, TcpConfig};

@@ -3,7 +3,8 @@
 use std::{fs, io, path::Path};
 
 use paxos::{
-    FileSnapshots, SnapshotError, SnapshotStore, directory,
+    FileSnapshots, SnapshotError, SnapshotStore,
+    internal::directory,
     plugins::{Plugins, SnapshotPlugin},
 };
 

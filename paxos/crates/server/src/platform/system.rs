@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use paxos::{
     SnapshotError, SnapshotStore, Storage, StorageError, Transport,
-    directory::{self, DiskSpace},
+    internal::directory::{self, DiskSpace},
     plugins::{Plugins, TransportPlugin},
     storage::Owner,
     transport::TransportError,

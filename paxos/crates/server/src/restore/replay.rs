@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use paxos::{ApplyCommand, Chosen, GroupId, Slot, StateMachine, comparison::Digests};
+use paxos::{ApplyCommand, Chosen, GroupId, Slot, StateMachine, comparison::Digests, internal::digests};
 
 use crate::{
     archive::{Anachronism, Base, Digest, Entries, Entry, History, Plan},
@@ -303,7 +303,7 @@ impl<M: Machines> Replay<M> {
         if upto < first {
             return Ok(());
         }
-        paxos::replay::apply(machine, Chosen { upto, commands: &self.run }, skipped)
+        paxos::internal::replay_run(machine, Chosen { upto, commands: &self.run }, skipped)
             .and_then(|()| machine.health())
             .with_context(|| format!("cannot apply slots {first} to {upto}"))?;
         if !self.run.is_empty()
@@ -340,7 +340,9 @@ impl<M: Machines> Replay<M> {
         let Some(actual) = self.digest()? else { return Ok(()) };
         self.next_comparison = Some(due + 10 * began.elapsed().saturating_sub(CHEAP_DIGEST));
         // Release 0.2.5 has recorded another digest for a key-value state.
-        if actual == recorded.value || self.digests()?.is_some_and(|all| all.includes(recorded.value)) {
+        if actual == recorded.value
+            || self.digests()?.is_some_and(|all| digests::includes(&all, recorded.value))
+        {
             self.reached.matched += 1;
             // SQLite's digest covers only changes, so it also matches if a row has differed all along.
             if self.reached.disputed.is_some() && self.digests()?.is_some_and(|all| !all.is_incomplete()) {

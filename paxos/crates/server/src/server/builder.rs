@@ -299,7 +299,7 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
 }
 
 fn state_directory(data: &DataDir) -> io::Result<PathBuf> {
-    paxos::directory::create(&data.state()).map(|()| data.state())
+    paxos::internal::directory::create(&data.state()).map(|()| data.state())
 }
 
 impl<R> fmt::Debug for Server<R> {

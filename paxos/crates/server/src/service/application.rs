@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use anyhow::ensure;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use paxos::service::Origin;
+use paxos::{internal::GroupExt as _, service::Origin};
 use paxos_transports::internal::Keyed as _;
 
 use super::{

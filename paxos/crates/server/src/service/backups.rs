@@ -61,7 +61,7 @@ impl Backups {
             let open = |index: usize| {
                 let data = DataDir::new(program, &paths[index]);
                 let data = if self.shards > 0 { data.shard(group) } else { data };
-                paxos::directory::create(&data.root)?;
+                paxos::internal::directory::create(&data.root)?;
                 Ok((self.open)(&data)?.into_machine())
             };
             let found = salvage.most_recent(group, open, |machine| machine).await?;
@@ -112,7 +112,7 @@ impl BackupFormat for Backups {
             Command::Open { stamp_ms, .. } | Command::Close { stamp_ms, .. } => {
                 PLAUSIBLE_TIMES.contains(&stamp_ms).then_some(0)
             }
-            Command::Call(..) | Command::Bare(_) => paxos::service::time_of(&command.payload),
+            Command::Call(..) | Command::Bare(_) => paxos::internal::service::time_of(&command.payload),
         }
     }
 

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use paxos::{GroupId, directory, plugins::SnapshotPlugin};
+use paxos::{GroupId, internal::directory, plugins::SnapshotPlugin};
 
 use crate::{node::clear, program::Program};
 

@@ -12,7 +12,8 @@ use std::{
 
 use async_trait::async_trait;
 use paxos::{
-    GroupId, Node, directory,
+    GroupId, Node,
+    internal::directory,
     placement::{self, HostError},
     service::Origin,
 };

@@ -8,6 +8,7 @@ use std::{
 use anyhow::{Result, bail};
 use paxos::{
     Group, GroupId, SnapshotSource, StateMachine,
+    internal::{GroupExt as _, subscription::replay_before_failure},
     node::{Poison, PoisonState},
 };
 use tokio::{runtime::Handle, task::spawn_blocking};
@@ -31,7 +32,7 @@ pub(super) async fn freeze(group: &Group, poison: &Poison, reopen: &Reopen) -> R
             let reopen = Arc::clone(reopen);
             let replay = move || {
                 let mut machine = reopen(group.id())?;
-                Handle::current().block_on(group.replay_before_failure(&mut machine))?;
+                Handle::current().block_on(replay_before_failure(&group, &mut machine))?;
                 Ok((machine.applied(), Box::new(WithMachine(machine.snapshot()?, machine)) as _))
             };
             spawn_blocking(replay).await?

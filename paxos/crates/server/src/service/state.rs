@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use axum::http::StatusCode;
 use paxos::{
     Group, GroupId, Node, NodeError, Read, ReadError, Slot, SnapshotSource, StateMachine,
+    internal::service::{end_watches, set_time_back_to},
     service::{Machine, Origin, Replica},
     typed::Service,
 };
@@ -158,7 +159,7 @@ async fn freeze<M: StateMachine>(group: &Group) -> Result<Frozen, ReadError> {
 #[async_trait]
 impl<S: Service> Opened<Replica<S>> for Machine<S> {
     fn set_time_back_to(&mut self, time_ms: u64) {
-        Self::set_time_back_to(self, time_ms);
+        set_time_back_to(self, time_ms);
     }
 
     fn machine(&mut self) -> &mut dyn StateMachine {
@@ -195,7 +196,7 @@ impl<S: Service> Serving for Replica<S> {
     }
 
     fn end_watches(&self) {
-        Self::end_watches(self);
+        end_watches(self);
     }
 
     fn versions(&self) -> (u32, u32) {

@@ -100,7 +100,7 @@ impl NewFile {
             Target::Temporary { file, .. } => {
                 file.as_file().sync_all()?;
                 file.persist(&path)?;
-                paxos::directory::sync(parent(&path))
+                paxos::internal::directory::sync(parent(&path))
             }
             Target::Existing(file) if file.metadata()?.file_type().is_block_device() => file.sync_all(),
             Target::Existing(_) => Ok(()),

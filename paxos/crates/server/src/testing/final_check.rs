@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use paxos::{StateMachine, testing::agreement::Agreement};
+use paxos::{StateMachine, internal::testing::Agreement};
 
 use crate::admin::commands::describe_payload;
 

@@ -12,10 +12,10 @@ use std::{
 use futures_util::{FutureExt as _, future::BoxFuture};
 use paxos::{
     Group, NodeId, Slot, StateMachine,
+    internal::{GroupExt as _, digests, service::timer, testing::strict_digest},
     node::Config,
     plugins::Plugins,
     service::{Error, Handle, Machine, Replica},
-    testing::agreement::strict_digest,
     typed::{Service, TypedStateMachine, decode_command},
 };
 
@@ -274,7 +274,7 @@ impl Timers {
     /// Lets the deadlines of `replica` pass, up to the first whose command must wait for the end of the upgrade.
     async fn run<Old: Service, S: Service>(self, cluster: &Cluster<Old>, replica: Replica<S>) -> Checked {
         let wait_until = Instant::now() + TIMER_WAIT.min(self.real_deadline - std::time::Instant::now());
-        let read = async || replica.timer().await.ok();
+        let read = async || timer(&replica).await.ok();
         for _ in 0..TIMER_RUNS {
             let timer = eventually(cluster, "the timer cannot be read", read).await?;
             let Some((at_ms, command)) = &timer else { break };
@@ -350,7 +350,7 @@ async fn compare(cluster: &Cluster<impl Service>) -> Checked {
     .await?;
     match &*digests.into_iter().flatten().collect::<Vec<_>>() {
         [] => Err("the service has no digest, so its replicas cannot be compared".into()),
-        all if all.iter().all(|one| all.iter().all(|other| one.agrees_with(other))) => Ok(()),
+        all if all.iter().all(|one| all.iter().all(|other| digests::agree(one, other))) => Ok(()),
         _ => Err("the replicas' states differ. Until the new version is active, both releases must execute each command \
                   alike and serialize the same state; check `version_of`, and `skip_serializing_if` on new fields"
             .into()),

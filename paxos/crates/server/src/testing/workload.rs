@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
+    internal::service::{raise, stamp},
     service::{self, Machine},
     sessions::{Answer, Command},
     testing::{
@@ -62,14 +63,14 @@ impl<S: Service> Workload for DiskWorkload<S> {
     }
 
     fn setup(&self) -> Vec<Bytes> {
-        vec![service::raise(S::VERSION, EPOCH_MS.cast_unsigned())]
+        vec![raise(S::VERSION, EPOCH_MS.cast_unsigned())]
     }
 
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
         let command =
             encode_command(&(self.command)(random, unique)).expect("the command survives serialization");
         let time_ms = EPOCH_MS.cast_unsigned() + 1_000 * unique;
-        service::stamp(time_ms, random.below(u64::MAX), &Command::Bare(command).encode())
+        stamp(time_ms, random.below(u64::MAX), &Command::Bare(command).encode())
     }
 
     fn query(&self, random: &mut Random) -> Bytes {

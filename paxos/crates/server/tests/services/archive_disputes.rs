@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use paxos::{Group, NodeId, Read, Slot, service::Replica, typed::TypedStateMachine};
+use paxos::{Group, NodeId, Read, Slot, internal::GroupExt as _, service::Replica, typed::TypedStateMachine};
 use paxos_server::{Config, Node, Server};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;

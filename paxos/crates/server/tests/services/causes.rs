@@ -14,7 +14,7 @@ use axum::{http::header::RETRY_AFTER, response::IntoResponse};
 use bytes::Bytes;
 use paxos::{
     Chosen, MachineError, QueryError, Read, Reason, Slot, SnapshotSource, StateMachine,
-    interpreter::Interpreter,
+    internal::Interpreter,
     node::Condition,
     service::{
         Endpoint, Error, Handle, IdempotencyKey, Machine,

@@ -4,8 +4,9 @@ use std::{convert::Infallible, fs, path::Path, time::Duration};
 
 use paxos::{
     ClusterId, Group, Read,
+    internal::TypedGroup,
     service::Error,
-    typed::{Typed, TypedGroup, TypedStateMachine},
+    typed::{Typed, TypedStateMachine},
 };
 use paxos_server::{Config, Exit, GROUP, Node, Secret, Server};
 use paxos_testkit::{HOST, free_ports};

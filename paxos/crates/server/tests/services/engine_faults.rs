@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use paxos::NodeId;
+use paxos::{NodeId, internal::GroupExt as _};
 use paxos_server::{
     kv::{self, Engine, EnginePlugin, EngineView, KvMachine},
     testing::Cluster,

@@ -5,6 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 use paxos::{
     NodeId,
     alarm::AlarmKind,
+    internal::GroupExt as _,
     node::Condition,
     service::Machine,
     typed::{Service, TypedStateMachine},

@@ -9,6 +9,7 @@ use std::{
 use futures_util::{FutureExt as _, future::join_all};
 use paxos::{
     Group, Read,
+    internal::service::endpoint,
     service::{Endpoint, Error, Handle, Watch},
 };
 use paxos_server::{Server, testing::Cluster};
@@ -215,7 +216,7 @@ async fn an_endpoint_that_cannot_wait_is_polled() {
     }
 
     let (cluster, _) = start().await;
-    let service = Handle::new(Plain(cluster.handle().endpoint()));
+    let service = Handle::new(Plain(endpoint(&cluster.handle())));
     let mut watch = service.watch(&"key".to_owned());
     assert_eq!(next(&mut watch).await, Ok(0));
     assert_eq!(tokio::join!(next(&mut watch), sleep(MINUTE / 2).then(|()| put(&service, "key", 1))).0, Ok(1));

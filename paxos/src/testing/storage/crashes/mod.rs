@@ -31,8 +31,9 @@
 //! largest batch has 2 MiB. The store must open each reconstruction.
 
 mod batches;
+pub(crate) mod check;
 mod disk;
-mod power;
+pub(crate) mod power;
 mod process;
 mod trace;
 mod writer;
@@ -45,9 +46,7 @@ use std::{
     string::String,
 };
 
-pub(crate) use self::power::kill_script;
-#[doc(hidden)]
-pub use self::power::{Script, run_as_test, run_script};
+pub(crate) use self::power::{Script, kill_script, run_as_test, run_script};
 use self::{
     batches::Batches,
     process::{acknowledged, new_directory, setup_failed, this_program},
@@ -154,21 +153,6 @@ fn a_failed_sync_is_fatal(arguments: &[&str]) -> Outcome {
     Ok(())
 }
 
-/// Used by [`storage_crash_conformance!`](crate::storage_crash_conformance). `test` is the test's full path,
-/// including its crate. The second copy of the test binary is asked to run that test.
-#[doc(hidden)]
-pub fn run_check<S: Storage>(
-    property: &str,
-    test: &str,
-    open: impl Fn(&Path, Owner) -> Result<S, StorageError>,
-) {
-    let test = test.split_once("::").map_or(test, |(_, path)| path);
-    run_as_test(test, |arguments| match property {
-        "kills" => kills_lose_nothing(arguments, open).map(|()| Verdict::Holds),
-        _ => power_failures_lose_nothing(arguments, open),
-    });
-}
-
 /// Tests a storage under kills and power failures: `storage_crash_conformance!(name, open)` expands to a
 /// module with one test for each. `open` takes a directory and an [`Owner`](crate::storage::Owner). See
 /// [`crashes`](crate::testing::storage::crashes) for what the tests need and detect.
@@ -182,13 +166,13 @@ macro_rules! storage_crash_conformance {
             #[test]
             fn kills_lose_nothing() {
                 let this = concat!(module_path!(), "::kills_lose_nothing");
-                $crate::testing::storage::crashes::run_check("kills", this, $open);
+                $crate::internal::testing::run_crash_check("kills", this, $open);
             }
 
             #[test]
             fn power_failures_lose_nothing() {
                 let this = concat!(module_path!(), "::power_failures_lose_nothing");
-                $crate::testing::storage::crashes::run_check("power failures", this, $open);
+                $crate::internal::testing::run_crash_check("power failures", this, $open);
             }
         }
     };

@@ -518,7 +518,7 @@ impl Cache {
     pub(super) fn read(&self, id: BlobId, len: Option<usize>) -> io::Result<Vec<u8>> {
         let damaged = |what| io::Error::new(io::ErrorKind::InvalidData, format!("{id} {what}"));
         let read = || {
-            let stored = guarded(|| paxos::directory::with_descriptors(|| self.blobs.get(id)));
+            let stored = guarded(|| paxos::internal::directory::with_descriptors(|| self.blobs.get(id)));
             let stored =
                 stored.map_err(|error| io::Error::new(error.kind(), format!("cannot read {id}: {error}")))?;
             match stored.ok_or_else(|| damaged("is missing"))?.split_last_chunk() {

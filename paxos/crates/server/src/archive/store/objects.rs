@@ -233,7 +233,7 @@ fn create_private(directory: &Path) -> io::Result<()> {
     let Some(parent) = directory.parent().filter(|_| !directory.is_dir()) else { return Ok(()) };
     create_private(parent)?;
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    paxos::directory::sync(parent)
+    paxos::internal::directory::sync(parent)
 }
 
 impl Write for Writer {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use paxos::Slot;
+use paxos::{Slot, internal::GroupExt as _};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},

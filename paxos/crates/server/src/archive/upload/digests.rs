@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use paxos::{DigestSource, Group, Slot, StateMachine};
+use paxos::{DigestSource, Group, Slot, StateMachine, internal::GroupExt as _};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

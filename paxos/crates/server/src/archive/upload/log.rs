@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use paxos::{
     Slot,
+    internal::{GroupExt as _, subscription},
     node::{AppliedEntry, SubscribeError, Subscription},
 };
 use tokio::{
@@ -133,7 +134,7 @@ async fn continue_after(source: &Source, history: &History, tail: Object) -> Res
         segment => {
             let header = segment?.header;
             source.inherit(&header, &tail);
-            (end_of(&tail), group.resume(header.position).await?.context(DIVERGED)?)
+            (end_of(&tail), subscription::resume(group, header.position).await?.context(DIVERGED)?)
         }
     })
 }
@@ -271,7 +272,7 @@ impl Cursor {
         header.interval = shared.config.interval.as_millis() as u64;
         header.skips = Skips(source.group.skipped());
         header.checks = Some(source.trust.borrow().to_pass_on());
-        header.position = self.subscription.position();
+        header.position = subscription::position(&self.subscription);
         Ok((source.object(Kind::Segment, first, self.done), header, content))
     }
 

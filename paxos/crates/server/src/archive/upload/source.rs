@@ -13,6 +13,7 @@ use anyhow::Result;
 use futures_util::future::BoxFuture;
 use paxos::{
     ApplyCommand, Group, GroupId, Node, Slot,
+    internal::GroupExt as _,
     metrics::Counter,
     node::{ClusterClock, PoisonState},
 };

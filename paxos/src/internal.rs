@@ -1,0 +1,79 @@
+//! What only this project's other crates, tests and macros use. It promises nothing, and may change in any release.
+
+/// For [`forward_state_machine!`](crate::forward_state_machine), whose callers need not depend on `bytes`.
+pub use bytes::Bytes;
+
+#[cfg(feature = "runtime")]
+pub use crate::{
+    node::ext::{GroupExt, NodeExt, distort_monotonic_clock},
+    sessions::batcher::{Batcher, Link, Outcomes},
+    typed::{group::TypedGroup, service::apply_with_timer},
+};
+#[cfg(feature = "std")]
+pub use crate::{
+    recovery::poison::scope::replay_run, state_machine::interpreter::Interpreter, support::directory,
+};
+
+#[cfg(feature = "std")]
+pub mod digests {
+    pub use crate::state_machine::row_digests::RowDigests;
+    use crate::state_machine::{Digests, row_digests};
+
+    /// For a key-value state.
+    pub const fn with_rows(digests: Digests, rows: Option<RowDigests>) -> Digests {
+        Digests { rows, ..digests }
+    }
+
+    /// Whether this or an earlier release computes `digest` for the state.
+    pub fn includes(digests: &Digests, digest: u64) -> bool {
+        [digests.portable, digests.summary()].contains(&digest)
+    }
+
+    /// Whether the states are equal as far as two releases of a service can tell.
+    pub fn agree(one: &Digests, other: &Digests) -> bool {
+        row_digests::are_equal(one.compared(), other.compared())
+    }
+}
+
+#[cfg(feature = "runtime")]
+pub mod service {
+    pub use crate::service::{
+        endpoint::poll,
+        format::{raise, stamp, time_of},
+        handle::endpoint,
+        idempotency::KeptReplies,
+        leader_history::LeaderHistory,
+        machine::set_time_back_to,
+        replica::{end_watches, link, query_encoded, timer},
+    };
+}
+
+#[cfg(feature = "runtime")]
+pub mod stored {
+    pub use crate::typed::stored::{Hashes, decode, encode, hashes};
+}
+
+#[cfg(feature = "runtime")]
+pub mod subscription {
+    pub use crate::node::subscription::{Position, position, replay_before_failure, resume};
+}
+
+#[cfg(feature = "testing")]
+pub mod testing {
+    pub use crate::testing::{
+        agreement::{Agreement, strict_digest},
+        storage::crashes::{
+            check::run_crash_check,
+            power::{Script, run_as_test, run_script},
+        },
+    };
+}
+
+pub mod varint {
+    pub use crate::varint::{MAX_BYTES, put, take};
+}
+
+#[cfg(feature = "runtime")]
+pub mod voters {
+    pub use crate::placement::voters::*;
+}
