@@ -179,10 +179,6 @@ impl<S: KvService> StateMachine for KvMachine<S> {
         self.store.header.applied
     }
 
-    fn durable(&self) -> Slot {
-        if self.engine.is_durable { self.store.durable() } else { Slot::ZERO }
-    }
-
     fn may_block(&self) -> bool {
         self.engine.is_durable
     }

@@ -142,10 +142,6 @@ impl Store {
     pub(super) fn end(&self) -> Position {
         lock(&self.shared.state).buffer.end
     }
-
-    pub(super) fn durable(&self) -> Slot {
-        lock(&self.shared.state).synced.1
-    }
 }
 
 impl Drop for Store {

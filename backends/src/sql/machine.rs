@@ -331,11 +331,6 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
         self.state().applied
     }
 
-    /// Every commit survives a process crash. It survives a power failure after `Persistent::checkpoint`.
-    fn durable(&self) -> Slot {
-        self.applied()
-    }
-
     fn may_block(&self) -> bool {
         true
     }
@@ -401,10 +396,6 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
         Some(Box::new(Rows::of(&self.readers)))
     }
 
-    fn interpreter(&self) -> Option<Interpreter> {
-        Some(self.version.interpreter.clone())
-    }
-
     fn health(&self) -> Result<(), MachineError> {
         self.readers.damage().map_or(Ok(()), |why| Err(MachineError::damaged(why)))
     }
@@ -419,6 +410,10 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
 }
 
 impl<S: SqlService> Persistent for SqlMachine<S> {
+    fn interpreter(&mut self) -> Option<Interpreter> {
+        Some(self.version.interpreter.clone())
+    }
+
     fn provenance(&mut self) -> Option<Provenance> {
         self.state().provenance
     }

@@ -103,7 +103,8 @@ impl Machine {
     }
 
     pub(super) fn refresh_interpreter(&mut self) {
-        self.interpreter = self.get().and_then(|machine| machine.interpreter().map(Box::new));
+        self.interpreter =
+            self.get_mut().and_then(|machine| machine.persistent()?.interpreter().map(Box::new));
     }
 
     /// The slot that the machine will be at after the entries pushed so far.

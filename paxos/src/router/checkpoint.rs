@@ -15,7 +15,9 @@ use super::{
     snapshot::{Frozen, cannot_read},
 };
 use crate::{
-    state_machine::{FileCheck, MachineError, Persistent, Provenance, Scrub, SnapshotSource},
+    state_machine::{
+        FileCheck, MachineError, Persistent, Provenance, Scrub, SnapshotSource, interpreter::Interpreter,
+    },
     types::Slot,
 };
 
@@ -75,6 +77,14 @@ impl Routed {
 }
 
 impl Persistent for Router {
+    fn interpreter(&mut self) -> Option<Interpreter> {
+        // The first part that has one speaks for all, since a program has only one SQLite.
+        let mut parts = self.machines.iter_mut();
+        let (id, interpreter) =
+            parts.find_map(|(id, routed)| Some((*id, routed.machine.persistent()?.interpreter()?)))?;
+        Some(interpreter.behind(&self.routes().command(id, &[]).ok()?))
+    }
+
     fn provenance(&mut self) -> Option<Provenance> {
         let parts = self.machines.values_mut().filter_map(|routed| routed.machine.persistent()?.provenance());
         parts.reduce(Provenance::combine)

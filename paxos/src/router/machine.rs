@@ -24,7 +24,7 @@ use crate::{
     recovery::poison::scope,
     state_machine::{
         ApplyCommand, Chosen, Contents, DigestSource, Digests, MachineError, ParallelReader, Persistent,
-        QueryError, SnapshotSource, StateMachine, Visit, interpreter::Interpreter, row_digests::RowDigests,
+        QueryError, SnapshotSource, StateMachine, Visit, row_digests::RowDigests,
     },
     types::Slot,
 };
@@ -259,11 +259,6 @@ impl StateMachine for Router {
         reached.max().unwrap_or(self.applied).max(self.applied)
     }
 
-    fn durable(&self) -> Slot {
-        let durable = self.machines.values().map(|routed| routed.machine.durable());
-        durable.min().unwrap_or_default()
-    }
-
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
         self.machines.values_mut().find_map(|routed| routed.machine.persistent())?;
         Some(self)
@@ -354,13 +349,6 @@ impl StateMachine for Router {
         }
         let mut machines = self.machines.iter();
         machines.try_fold(0, |digest, (id, routed)| Some(add_digest(digest, *id, routed.machine.digest()?)))
-    }
-
-    fn interpreter(&self) -> Option<Interpreter> {
-        // The first part that has one speaks for all, since a program has only one SQLite.
-        self.machines.iter().find_map(|(id, routed)| {
-            Some(routed.machine.interpreter()?.behind(&self.routes().command(*id, &[]).ok()?))
-        })
     }
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {

@@ -18,28 +18,23 @@ use crate::{
     varint,
 };
 
-/// Concatenates its commands. With `on_disk`, it reports its state as durable.
+/// Concatenates its commands. It is not `Persistent`, even if it starts on disk.
 #[derive(Clone, Debug, Default)]
 struct Text {
     applied: Slot,
-    on_disk: bool,
     contents: String,
     runs: usize,
 }
 
 impl Text {
     fn on_disk(applied: u64, text: &str) -> Self {
-        Self { applied: Slot(applied), on_disk: true, contents: text.into(), runs: 0 }
+        Self { applied: Slot(applied), contents: text.into(), runs: 0 }
     }
 }
 
 impl StateMachine for Text {
     fn applied(&self) -> Slot {
         self.applied
-    }
-
-    fn durable(&self) -> Slot {
-        if self.on_disk { self.applied } else { Slot::ZERO }
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
@@ -240,7 +235,7 @@ fn parts_larger_than_a_chunk_round_trip() {
 #[test]
 fn a_machine_on_disk_is_not_given_commands_that_it_has_already_applied() {
     let mut router = Router::new().machine(A, Text::on_disk(2, "ab")).machine(B, Text::default());
-    assert_eq!((router.applied(), router.durable()), (Slot::ZERO, Slot::ZERO));
+    assert_eq!(router.applied(), Slot::ZERO);
     run(&mut router, &[(A, "a"), (A, "b"), (A, "c"), (B, "x")]).unwrap();
     assert_eq!(ask(&router, A), "abc in 1 runs");
     assert_eq!(ask(&router, B), "x in 1 runs");

@@ -309,10 +309,6 @@ impl<S: Service> StateMachine for Machine<S> {
         Some(self.sessions.digest()? ^ self.state.digest() ^ self.keys.digest())
     }
 
-    fn interpreter(&self) -> Option<Interpreter> {
-        self.sessions.interpreter()
-    }
-
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
         Some(Box::new(FrozenDigest(self.state.digest() ^ self.keys.digest(), self.sessions.freeze_digest()?)))
     }
@@ -326,6 +322,10 @@ pub fn set_time_back_to<S: Service>(machine: &mut Machine<S>, time_ms: u64) {
 }
 
 impl<S: Service> Persistent for Machine<S> {
+    fn interpreter(&mut self) -> Option<Interpreter> {
+        self.sessions.persistent()?.interpreter()
+    }
+
     fn provenance(&mut self) -> Option<Provenance> {
         self.sessions.persistent()?.provenance()
     }

@@ -287,12 +287,6 @@ impl<M: StateMachine> Sessions<M> {
     }
 
     fn run_machine(&mut self, upto: Slot, queued: Range<usize>) -> Result<(), MachineError> {
-        if self.machine.durable() > Slot::ZERO && self.machine.persistent().is_none() {
-            return Err(MachineError::new(
-                "the machine wrapped in Sessions keeps its state on disk, but sessions live in memory: \
-                 after a crash, retries would be executed twice. Implement paxos::Persistent for it",
-            ));
-        }
         let commands = &self.commands[queued];
         self.machine.apply(Chosen { upto, commands }, &mut self.inner_replies)?;
         if self.inner_replies.len() != commands.len() || self.machine.applied() != upto {
@@ -339,10 +333,9 @@ impl<M: StateMachine> Sessions<M> {
 }
 
 impl<M: StateMachine> StateMachine for Sessions<M> {
-    // `durable` keeps its default, because the session table is in memory.
     forward_state_machine!(
         self.machine,
-        except applied, apply, snapshot, restore, persistent, durable, reaches, may_be_slow, digest, freeze_digest
+        except applied, apply, snapshot, restore, persistent, reaches, may_be_slow, digest, freeze_digest
     );
 
     fn applied(&self) -> Slot {
@@ -389,10 +382,6 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         Some(combine_digests(self.machine.digest()?, sessions))
     }
 
-    fn interpreter(&self) -> Option<Interpreter> {
-        Some(self.machine.interpreter()?.behind(&Command::Bare(Bytes::new()).encode()))
-    }
-
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
         let sessions = self.table_digest()?;
         Some(Box::new(FrozenDigest { machine: self.machine.freeze_digest()?, sessions }))
@@ -402,6 +391,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
 /// The session table stays in memory: a checkpoint is a snapshot with the inner machine's checkpoint in place
 /// of its state.
 impl<M: StateMachine> Persistent for Sessions<M> {
+    fn interpreter(&mut self) -> Option<Interpreter> {
+        Some(self.machine.persistent()?.interpreter()?.behind(&Command::Bare(Bytes::new()).encode()))
+    }
+
     fn provenance(&mut self) -> Option<Provenance> {
         self.machine.persistent()?.provenance()
     }

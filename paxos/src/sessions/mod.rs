@@ -51,8 +51,8 @@
 //! commands are still passed to it in batches. Queries pass through unchanged. The limits must be the same on
 //! all replicas, and a snapshot taken with different limits is rejected.
 //!
-//! A machine that keeps its state on disk must be [`Persistent`](crate::Persistent); otherwise `apply`
-//! fails, because a crash would lose the sessions but not the machine's state. The sessions of a persistent
+//! A machine that keeps its state on disk must be [`Persistent`](crate::Persistent), or a crash would lose the sessions
+//! but not the machine's state. `testing::state_machine::check_on_disk` detects that. The sessions of a persistent
 //! machine are saved with each checkpoint. After a restart, the commands between the checkpoint and the
 //! database's slot pass through the session table without being executed again. Their replies are lost, so
 //! this replica answers a retry of one with [`ReplyDropped`](Answer::ReplyDropped).

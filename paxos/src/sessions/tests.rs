@@ -19,7 +19,6 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 struct Counter {
     applied: Slot,
-    durable: Slot,
     count: u64,
     runs: Vec<Vec<ApplyCommand>>,
 }
@@ -27,10 +26,6 @@ struct Counter {
 impl StateMachine for Counter {
     fn applied(&self) -> Slot {
         self.applied
-    }
-
-    fn durable(&self) -> Slot {
-        self.durable
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
@@ -315,14 +310,6 @@ fn a_machine_wrapped_in_sessions_conforms() {
         &[Bytes::new()],
     )
     .unwrap();
-}
-
-#[test]
-fn a_machine_that_keeps_its_state_on_disk_is_refused() {
-    let mut machine = Sessions::new(Counter { durable: Slot(1), ..Counter::default() });
-    let chosen = Chosen { upto: Slot(1), commands: &[] };
-    let error = machine.apply(chosen, &mut Vec::new()).unwrap_err();
-    assert!(error.to_string().contains("on disk"), "{error}");
 }
 
 #[test]

@@ -38,7 +38,7 @@ use super::interface::StateMachine;
 /// |---|---|
 /// | changes commands | `apply`, `may_be_slow` |
 /// | changes queries or their answers | `query`, `try_query`, `query_may_be_slow`, `reader`, `freeze_reader` |
-/// | has replicated state of its own | `snapshot`, `restore`, `persistent`, `durable`, `digest`, `freeze_digest` |
+/// | has replicated state of its own | `snapshot`, `restore`, `persistent`, `digest`, `freeze_digest` |
 #[macro_export]
 macro_rules! forward_state_machine {
     ($this:ident $(. $field:tt)+ $(, except $($method:ident),+)? $(,)?) => {
@@ -99,11 +99,6 @@ macro_rules! forward_state_machine {
                 $crate::StateMachine::persistent(&mut $inner)
             }
         }
-        $crate::forward_state_machine! { @unless durable $except
-            fn durable(&$this) -> $crate::Slot {
-                $crate::StateMachine::durable(&$inner)
-            }
-        }
         $crate::forward_state_machine! { @unless reaches $except
             fn reaches(&$this) -> $crate::Slot {
                 $crate::StateMachine::reaches(&$inner)
@@ -149,12 +144,6 @@ macro_rules! forward_state_machine {
                 $crate::StateMachine::freeze_contents(&$inner)
             }
         }
-        // A wrapper that may change commands would not pass on those of the interpreter.
-        $crate::forward_state_machine! { @unless apply $except
-            fn interpreter(&$this) -> ::core::option::Option<$crate::internal::Interpreter> {
-                $crate::StateMachine::interpreter(&$inner)
-            }
-        }
         $crate::forward_state_machine! { @unless digest_is_stable $except
             fn digest_is_stable(&$this) -> bool {
                 $crate::StateMachine::digest_is_stable(&$inner)
@@ -170,7 +159,6 @@ macro_rules! forward_state_machine {
     (@unless try_query [try_query $($rest:ident)*] $($method:tt)*) => {};
     (@unless health [health $($rest:ident)*] $($method:tt)*) => {};
     (@unless persistent [persistent $($rest:ident)*] $($method:tt)*) => {};
-    (@unless durable [durable $($rest:ident)*] $($method:tt)*) => {};
     (@unless reaches [reaches $($rest:ident)*] $($method:tt)*) => {};
     (@unless may_block [may_block $($rest:ident)*] $($method:tt)*) => {};
     (@unless may_be_slow [may_be_slow $($rest:ident)*] $($method:tt)*) => {};

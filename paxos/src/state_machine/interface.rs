@@ -21,8 +21,8 @@ use crate::types::Slot;
 /// against this contract.
 ///
 /// Most services need not implement this trait. A [`TypedStateMachine`](crate::typed::TypedStateMachine) has
-/// typed commands and gets snapshots automatically, and [`Typed`](crate::typed::Typed) adapts it to
-/// `StateMachine`.
+/// typed commands and gets snapshots automatically, and [`service::Machine`](crate::service::Machine) adapts it
+/// to `StateMachine`.
 ///
 /// # Methods
 ///
@@ -32,7 +32,7 @@ use crate::types::Slot;
 /// |---|---|
 /// | Required | [`applied`](Self::applied), [`apply`](Self::apply), [`query`](Self::query), [`snapshot`](Self::snapshot), [`restore`](Self::restore) |
 /// | Failures outside `apply` | [`try_query`](Self::try_query), [`health`](Self::health) |
-/// | State on disk | [`persistent`](Self::persistent), [`durable`](Self::durable), [`reaches`](Self::reaches) |
+/// | State on disk | [`persistent`](Self::persistent), [`reaches`](Self::reaches) |
 /// | Slow commands and queries | [`may_block`](Self::may_block), [`may_be_slow`](Self::may_be_slow), [`query_may_be_slow`](Self::query_may_be_slow), [`reader`](Self::reader), [`freeze_reader`](Self::freeze_reader) |
 /// | Comparing replicas | [`digest`](Self::digest), [`freeze_digest`](Self::freeze_digest), [`digest_is_stable`](Self::digest_is_stable), [`freeze_contents`](Self::freeze_contents) |
 ///
@@ -83,7 +83,7 @@ use crate::types::Slot;
 ///
 /// # Crash recovery
 ///
-/// An in-memory machine starts empty, with [`applied`](Self::applied) and [`durable`](Self::durable) at
+/// An in-memory machine starts empty, with [`applied`](Self::applied) at
 /// [`Slot::ZERO`], and catches up from a snapshot and the log. An on-disk machine starts at its last durable
 /// slot and is given everything after it. It must persist the state and the slot atomically: if the slot
 /// lags, commands are applied twice, and if it is ahead, they are lost.
@@ -178,15 +178,11 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// The last slot whose effects survive a process crash. In-memory machines keep the default.
-    fn durable(&self) -> Slot {
-        Slot::ZERO
-    }
-
     /// The highest slot that has affected any part of the state. This is usually [`applied`](Self::applied).
     ///
     /// It is higher in a composite machine whose on-disk parts are ahead of its other parts. Until those
-    /// catch up, the state corresponds to no single slot, so it has no snapshot and no digest.
+    /// catch up, the state corresponds to no single slot, so it has no snapshot and no digest. Such a machine need
+    /// not be [`Persistent`].
     fn reaches(&self) -> Slot {
         self.applied()
     }
@@ -267,12 +263,6 @@ pub trait StateMachine: Send + 'static {
     /// Freezes the state like [`freeze_digest`](Self::freeze_digest), so that a test or an operator can see where replicas
     /// differ. With `None` they see only the digests.
     fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
-        None
-    }
-
-    /// The library on whose version the results depend. If there is one at the start, this is called after every run.
-    #[doc(hidden)]
-    fn interpreter(&self) -> Option<super::interpreter::Interpreter> {
         None
     }
 }

@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use std::io::{self, Read};
 
-use super::{concurrent::SnapshotSource, error::MachineError};
+use super::{concurrent::SnapshotSource, error::MachineError, interpreter::Interpreter};
 use crate::types::{ClusterId, GroupId, Identity, NodeId, Slot, StorageId};
 
 /// A state machine whose state is in a database; see
@@ -58,6 +58,13 @@ pub trait Persistent {
     /// The node runs it about once per minute, and at the end of each checkpoint. An error raises an alarm, and fails
     /// the checkpoint. A wrapper that implements this trait should pass on the inner machine's.
     fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
+        None
+    }
+
+    /// The library on whose version the results depend. Only the SQLite machine of `paxos-backends` has one, and a
+    /// wrapper passes it on if it leaves commands unchanged. If there is one at the start, this is called after every
+    /// run, and the node proposes commands of its own when the version changes.
+    fn interpreter(&mut self) -> Option<Interpreter> {
         None
     }
 }

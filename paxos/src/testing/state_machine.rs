@@ -156,13 +156,6 @@ impl<M: StateMachine> Check<'_, M> {
             )
         })?;
         expect("applied() after a run", &last.slot, &machine.applied())?;
-        if machine.durable() > machine.applied() {
-            return Err(format!(
-                "durable() is {}, above applied(), {}",
-                machine.durable(),
-                machine.applied()
-            ));
-        }
         expect("the replies that were there before apply", &Some(&earlier), &replies.first())?;
         expect("the number of replies of a run", &commands.len(), &(replies.len() - 1))?;
         let mut replies = replies.into_iter().skip(1);
@@ -179,8 +172,7 @@ impl<M: StateMachine> Check<'_, M> {
 
     fn a_new_machine_is_empty(&self) -> Result<(), String> {
         let machine = (self.new)();
-        expect("applied() of a new machine", &Slot::ZERO, &machine.applied())?;
-        expect("durable() of a new machine", &Slot::ZERO, &machine.durable())
+        expect("applied() of a new machine", &Slot::ZERO, &machine.applied())
     }
 
     /// Runs the checks that need only `apply` and `query`, and returns the expected results.

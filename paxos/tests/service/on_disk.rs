@@ -194,10 +194,6 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
         true
     }
 
-    fn interpreter(&self) -> Option<Interpreter> {
-        Some(self.interpreter.clone())
-    }
-
     fn health(&self) -> Result<(), MachineError> {
         self.notice(Damage::ByScrub).and(self.notice(Damage::Noticed))
     }
@@ -208,6 +204,10 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
 }
 
 impl<const RELEASE: u32> Persistent for OnDisk<RELEASE> {
+    fn interpreter(&mut self) -> Option<Interpreter> {
+        Some(self.interpreter.clone())
+    }
+
     fn provenance(&mut self) -> Option<Provenance> {
         self.database.lock().unwrap().provenance
     }

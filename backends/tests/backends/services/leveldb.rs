@@ -96,10 +96,6 @@ impl StateMachine for Counters {
         Slot(self.get(APPLIED))
     }
 
-    fn durable(&self) -> Slot {
-        self.applied()
-    }
-
     fn may_block(&self) -> bool {
         true
     }

@@ -17,7 +17,8 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    ClusterId, FileSnapshots, GroupId, Node, NodeId, ProposeError, Read,
+    ClusterId, FileSnapshots, GroupId, MachineError, Node, NodeId, Persistent, ProposeError, Provenance,
+    Read, Slot, SnapshotSource,
     service::Machine,
     sessions::SessionError,
     storage::Owner,
@@ -180,15 +181,29 @@ impl SqlService for Released {
 /// The command with which another SQLite takes over would change the digest.
 struct WithoutStandby<M>(M);
 
-impl<M: paxos::StateMachine> paxos::StateMachine for WithoutStandby<M> {
-    paxos::forward_state_machine!(self.0, except apply);
+impl<M: paxos::StateMachine + Persistent> paxos::StateMachine for WithoutStandby<M> {
+    paxos::forward_state_machine!(self.0, except persistent);
 
-    fn apply(
-        &mut self,
-        chosen: paxos::Chosen<'_>,
-        replies: &mut Vec<Bytes>,
-    ) -> Result<(), paxos::MachineError> {
-        self.0.apply(chosen, replies)
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        Some(self)
+    }
+}
+
+impl<M: Persistent> Persistent for WithoutStandby<M> {
+    fn provenance(&mut self) -> Option<Provenance> {
+        self.0.provenance()
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        self.0.set_provenance(provenance)
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        self.0.checkpoint()
+    }
+
+    fn reopen(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
+        self.0.reopen(upto, from)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use paxos::{Slot, StateMachine};
+use paxos::{Slot, StateMachine, Persistent};
 use paxos_backends::{internal::open_replaceable, sql};
 
 use super::sql::{Replica, Shell, TABLE, insert, sqlite};
@@ -39,15 +39,16 @@ fn a_file_with_stale_indexes_is_imported() {
 
 #[test]
 fn rows_are_unconfirmed_from_the_first_command_of_another_version_and_through_a_restart() {
-    let unconfirmed_after = |replica: &Replica| replica.machine.interpreter().unwrap().unconfirmed_after();
+    let unconfirmed_after =
+        |replica: &mut Replica| replica.machine.interpreter().unwrap().unconfirmed_after();
     let mut replica = Replica::import(TABLE);
     replica.call([insert(1)]).unwrap();
-    assert_eq!(unconfirmed_after(&replica), None);
+    assert_eq!(unconfirmed_after(&mut replica), None);
     // As release 0.2.3 leaves it, with SQLite 3.51.
     let mut replica =
         replica.reopen_unnoticed(|path| _ = sqlite(path, "DELETE FROM paxos_state WHERE rowid > 1"));
     replica.call([insert(2)]).unwrap();
-    assert_eq!(unconfirmed_after(&replica.reopen(|_| ())), Some(Slot(1)));
+    assert_eq!(unconfirmed_after(&mut replica.reopen(|_| ())), Some(Slot(1)));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Check, Entry, Log, Reference, caught, expect, write};
 use crate::{
-    sessions::Answer,
+    sessions::{Answer, Command},
     state_machine::{MachineError, Persistent, Provenance, SnapshotSource, StateMachine},
     testing::{
         database::{Database, Interrupted},
@@ -165,25 +165,33 @@ impl<M: StateMachine> OnDisk<'_, M> {
         Ok(())
     }
 
+    /// Whether the machine is inside [`Sessions`](crate::sessions::Sessions), which shows in how it answers.
+    fn has_sessions(&self) -> Outcome<bool> {
+        let log = Log::new(&[Command::Open { ttl_ms: 1_000, stamp_ms: 1 }.encode()]);
+        let replies = Check::run_all(&mut (self.check.new)(), &log.entries, 1)?;
+        Ok(replies.iter().flatten().any(|reply| matches!(Answer::decode(reply), Some(Answer::Opened(_)))))
+    }
+
     /// For machines without checkpoints: restarts after every `length` entries.
     fn resumes_at_its_durable_slot(&self, length: usize) -> Outcome {
         let random = &mut Random::new(length as u64);
+        let has_sessions = self.has_sessions()?;
         let mut machine = (self.check.new)();
         loop {
             let start = machine.applied();
             self.resume("after a crash", &mut machine, length)?;
-            let durable = machine.durable();
             if machine.applied() == self.last_slot() {
                 return Ok(());
             }
             machine = self.crash(machine, random)?;
             let applied = machine.applied();
-            if applied < durable {
-                return Err(format!(
-                    "the machine starts at slot {applied}, but had reported slot {durable} as durable"
-                ));
+            if has_sessions && applied > Slot::ZERO {
+                return Err(
+                    "the machine keeps its state on disk, but its sessions live in memory: after a crash, retries would be \
+                     executed twice. Implement paxos::Persistent for the machine inside Sessions"
+                        .into(),
+                );
             }
-            expect("durable() of a newly opened machine", &applied, &machine.durable())?;
             self.matches_its_slot("after a crash", &machine)?;
             if applied <= start {
                 // The machine syncs less often than it is restarted, and would never make progress.

@@ -163,7 +163,6 @@ fn every_planted_fault_is_found() {
 /// A sum that is written to a fake disk on every third run.
 struct DurableSum {
     disk: std::sync::Arc<Mutex<(Slot, u64)>>,
-    durable: Slot,
     applied: Slot,
     sum: u64,
     runs: u64,
@@ -176,10 +175,6 @@ impl StateMachine for DurableSum {
         self.applied
     }
 
-    fn durable(&self) -> Slot {
-        self.durable
-    }
-
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         for command in chosen.commands {
             self.sum += 1 + command.payload.len() as u64;
@@ -188,8 +183,7 @@ impl StateMachine for DurableSum {
         self.applied = chosen.upto;
         self.runs += 1;
         if self.runs.is_multiple_of(3) {
-            self.durable = self.applied;
-            let slot = if self.forgets_slot { self.durable.previous() } else { self.durable };
+            let slot = if self.forgets_slot { self.applied.previous() } else { self.applied };
             *self.disk.lock().unwrap() = (slot, self.sum);
         }
         Ok(())
@@ -210,28 +204,34 @@ impl StateMachine for DurableSum {
 }
 
 fn on_disk(forgets_slot: bool, snapshot_panics: bool) -> Result<(), String> {
+    wrapped_on_disk(|machine| machine, forgets_slot, snapshot_panics)
+}
+
+fn wrapped_on_disk<M: StateMachine>(
+    wrap: fn(DurableSum) -> M,
+    forgets_slot: bool,
+    snapshot_panics: bool,
+) -> Result<(), String> {
     let disk = std::sync::Arc::new(Mutex::new((Slot::ZERO, 0)));
     let open = || {
         let (slot, sum) = *disk.lock().unwrap();
-        DurableSum {
-            disk: disk.clone(),
-            durable: slot,
-            applied: slot,
-            sum,
-            runs: 0,
-            forgets_slot,
-            snapshot_panics,
-        }
+        DurableSum { disk: disk.clone(), applied: slot, sum, runs: 0, forgets_slot, snapshot_panics }
     };
     let commands: Vec<_> = (0..40_u8).map(|index| Bytes::from(vec![index; index.into()])).collect();
-    check_on_disk(open, || *disk.lock().unwrap() = (Slot::ZERO, 0), &commands, &[Bytes::new()])
+    check_on_disk(|| wrap(open()), || *disk.lock().unwrap() = (Slot::ZERO, 0), &commands, &[Bytes::new()])
 }
 
 #[test]
 fn a_machine_on_disk_must_resume_at_its_durable_slot() {
     assert_eq!(on_disk(false, false), Ok(()));
     let found = on_disk(true, false).unwrap_err();
-    assert!(found.contains("had reported slot"), "{found}");
+    assert!(found.contains("committed atomically"), "{found}");
+}
+
+#[test]
+fn a_machine_on_disk_must_be_persistent_to_have_sessions() {
+    let found = wrapped_on_disk(crate::sessions::Sessions::new, false, false).unwrap_err();
+    assert!(found.contains("its sessions live in memory"), "{found}");
 }
 
 #[test]

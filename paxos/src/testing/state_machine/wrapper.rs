@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::{
     state_machine::{
         ApplyCommand, Chosen, DigestSource, FaultKind, FileCheck, MachineError, ParallelReader, Persistent,
-        Provenance, QueryError, ReadView, SnapshotSource, StateMachine,
+        Provenance, QueryError, ReadView, SnapshotSource, StateMachine, interpreter::Interpreter,
     },
     types::{Ballot, ProposalId, Slot},
 };
@@ -66,8 +66,6 @@ pub fn check_wrapper<W: StateMachine>(
         })
     };
     let mut checks = std::vec![
-        // A wrapper's own state is usually not durable. Such state shows in its snapshot.
-        ("durable", wrapper.durable() == SLOT || written(wrapper.snapshot()).as_deref() != Some(STATE)),
         ("may_block", wrapper.may_block()),
         ("may_be_slow", wrapper.may_be_slow(command)),
         ("query_may_be_slow", wrapper.query_may_be_slow(&query)),
@@ -195,10 +193,6 @@ impl StateMachine for Probe {
         Some(self)
     }
 
-    fn durable(&self) -> Slot {
-        self.applied()
-    }
-
     fn reaches(&self) -> Slot {
         let state = self.state();
         Slot(state.applied.0 + u64::from(state.is_ahead))
@@ -237,11 +231,6 @@ impl StateMachine for Probe {
         None
     }
 
-    /// Not checked, because it is hidden.
-    fn interpreter(&self) -> Option<crate::state_machine::interpreter::Interpreter> {
-        None
-    }
-
     fn digest_is_stable(&self) -> bool {
         true
     }
@@ -249,6 +238,11 @@ impl StateMachine for Probe {
 
 #[deny(clippy::missing_trait_methods, reason = "every method needs a check")]
 impl Persistent for Probe {
+    /// Not checked, because a wrapper that changes commands cannot pass it on.
+    fn interpreter(&mut self) -> Option<Interpreter> {
+        None
+    }
+
     fn provenance(&mut self) -> Option<Provenance> {
         self.state().provenance
     }
@@ -338,7 +332,7 @@ mod tests {
         macro_rules! each {
             ($($method:ident)*) => { $(assert_eq!(check!($method), loses(stringify!($method)));)* };
         }
-        each!(try_query health persistent durable reaches may_block may_be_slow query_may_be_slow);
+        each!(try_query health persistent reaches may_block may_be_slow query_may_be_slow);
         each!(reader freeze_reader digest freeze_digest digest_is_stable);
         assert_eq!(check!(health, persistent), loses("persistent, health"));
     }

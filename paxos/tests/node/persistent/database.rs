@@ -64,10 +64,6 @@ impl StateMachine for Database {
         self.file().contents.applied
     }
 
-    fn durable(&self) -> Slot {
-        self.file().synced.applied
-    }
-
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
         Some(self)
     }

@@ -8,7 +8,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use paxos::{ApplyCommand, Chosen, GroupId, Slot, StateMachine, comparison::Digests, internal::digests};
+use paxos::{
+    ApplyCommand, Chosen, GroupId, Persistent, Slot, StateMachine, comparison::Digests, internal::digests,
+};
 
 use crate::{
     archive::{Anachronism, Base, Digest, Entries, Entry, History, Plan},
@@ -307,7 +309,7 @@ impl<M: Machines> Replay<M> {
             .and_then(|()| machine.health())
             .with_context(|| format!("cannot apply slots {first} to {upto}"))?;
         if !self.run.is_empty()
-            && let Some(interpreter) = machine.interpreter()
+            && let Some(interpreter) = machine.persistent().and_then(Persistent::interpreter)
             && let Some(right_upto) = interpreter.unconfirmed_after()
         {
             let right_upto = right_upto.max(first.previous());

@@ -13,7 +13,8 @@ use async_trait::async_trait;
 use axum::{http::header::RETRY_AFTER, response::IntoResponse};
 use bytes::Bytes;
 use paxos::{
-    Chosen, MachineError, QueryError, Read, Reason, Slot, SnapshotSource, StateMachine,
+    Chosen, MachineError, Persistent, Provenance, QueryError, Read, Reason, Slot, SnapshotSource,
+    StateMachine,
     internal::Interpreter,
     node::Condition,
     service::{
@@ -260,7 +261,30 @@ impl StateMachine for Scripted {
         self.1.lock().unwrap().health.clone().map_or(Ok(()), |error| Err(error.context("a wrapper")))
     }
 
-    fn interpreter(&self) -> Option<Interpreter> {
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        Some(self)
+    }
+}
+
+/// Its database is empty, so a checkpoint holds the whole state.
+impl Persistent for Scripted {
+    fn provenance(&mut self) -> Option<Provenance> {
+        None
+    }
+
+    fn set_provenance(&mut self, _: Provenance) -> Result<(), MachineError> {
+        Ok(())
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        self.0.snapshot()
+    }
+
+    fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
+        self.0.restore(upto, from)
+    }
+
+    fn interpreter(&mut self) -> Option<Interpreter> {
         let mut interpreter = Interpreter::new("another interpreter", 2, 0);
         interpreter.declare(1);
         interpreter.check(Slot::ZERO);
