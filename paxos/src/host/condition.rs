@@ -80,6 +80,11 @@ impl Condition {
         self.admits(Need::Recent)
     }
 
+    /// Whether the state is kept from clients because it may be wrong, until it is confirmed, chosen or replaced.
+    pub const fn withholds_state(self) -> bool {
+        matches!(self, Self::Unverified | Self::Disputed | Self::Withheld)
+    }
+
     /// A leader in any other condition hands over, because its service cannot perform a leader's duties.
     pub(crate) const fn may_lead(self) -> bool {
         self.admits(Need::Latest)
@@ -155,11 +160,11 @@ mod tests {
             (Waiting, "stale bounded running votes", Some("check the disk and the file locks of")),
             (Paused, "stale running votes rescue", Some("skip the command that has paused")),
             (Unconfirmed, "running votes", None),
-            (Unverified, "running votes rescue", None),
-            (Disputed, "running votes rescue", None),
+            (Unverified, "running votes rescue withholds", None),
+            (Disputed, "running votes rescue withholds", None),
             (Standby { awaits_upgrade: true }, "ready running votes", None),
             (Standby { awaits_upgrade: false }, "running votes", None),
-            (Withheld, "running votes rescue", None),
+            (Withheld, "running votes rescue withholds", None),
             (Copied, "running rescue", Some("end the wait of the copied")),
             (FilesLost, "running rescue spare", Some("put back the files of")),
             (Halted { awaits_operator: false }, "restart", Some("fix what has halted")),
@@ -176,6 +181,7 @@ mod tests {
                 ("running", condition.is_running()),
                 ("votes", condition.votes()),
                 ("rescue", condition.allows_rescue()),
+                ("withholds", condition.withholds_state()),
                 ("spare", condition.forbids_restart()),
                 ("restart", condition.needs_restart()),
             ];

@@ -63,12 +63,6 @@ pub struct Differences {
 pub struct DivergenceError(String);
 
 impl Group {
-    /// Why this replica withholds its state: it differs from a peer's and has no majority, is damaged, or has lost its
-    /// checksums. The replica then refuses requests, but votes, until its state is confirmed, chosen or replaced.
-    pub fn withheld(&self) -> Option<String> {
-        Cause::WITHHOLDING.into_iter().find_map(|cause| self.0.health.reason(cause))
-    }
-
     /// Replaces this replica's state by that of the voter `donor`, and keeps the old one aside. Dropping the future does
     /// not cancel that.
     ///

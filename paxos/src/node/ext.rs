@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{
     builder::NodeBuilder,
+    event::Event,
     group::Group,
     log_request::{SubscribeError, Wanted},
     running::Node,
@@ -20,7 +21,7 @@ use super::{
 use crate::{
     core::Handover,
     error::ReadError,
-    host::{GroupStatus, InSync, Inspection, Read},
+    host::{self, GroupStatus, InSync, Inspection, Read},
     state_machine::StateMachine,
     support::unwind::lock,
     types::{NodeId, ProposalId, Slot},
@@ -28,6 +29,10 @@ use crate::{
 
 /// What a server needs from a [`Group`].
 pub trait GroupExt {
+    /// Pauses or resumes log trimming on this node, for example while the log is being copied. The setting
+    /// does not survive a restart.
+    fn pause_trimming(&self, paused: bool);
+
     /// Like [`inspect`](Group::inspect) of the local state, for a machine of any type.
     fn inspect_any<T: Send + 'static>(
         &self,
@@ -79,6 +84,10 @@ pub trait GroupExt {
 }
 
 impl GroupExt for Group {
+    fn pause_trimming(&self, paused: bool) {
+        self.0.notify(Event::Host(host::Event::PauseTrimming(paused)));
+    }
+
     async fn inspect_any<T: Send + 'static>(
         &self,
         inspect: impl FnOnce(&dyn StateMachine) -> T + Send + 'static,

@@ -1,7 +1,6 @@
 //! The group handle: the API for commands, reads and administration.
 
 use std::{
-    boxed::Box,
     fmt, slice,
     string::String,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -18,9 +17,7 @@ use tokio::{
 use super::{
     event::Event,
     liveness::Liveness,
-    request::{
-        Answers, Batch, Callback, Caller, Outcome, ReadReply, ReadRequest, Reply, Responder, UserRequest,
-    },
+    request::{Answers, Batch, Caller, Outcome, ReadReply, ReadRequest, Reply, Responder, UserRequest},
     shared::Shared,
     trace::Trace,
     worker::Registration,
@@ -122,39 +119,16 @@ impl Group {
         timeout: Option<Duration>,
     ) -> (impl Future<Output = Outcome> + Send + use<>, usize) {
         let (reply, outcome) = oneshot::channel();
-        let admitted = self.push_proposal(command, timeout, |trace| Reply::One(reply, trace));
-        // The channel closes without an outcome if the group's runtime was dropped.
-        (async move { outcome.await.unwrap_or(Err(ProposeError::Unknown)) }, admitted)
-    }
-
-    /// Returns the number of commands that were admitted.
-    fn push_proposal(
-        &self,
-        command: Bytes,
-        timeout: Option<Duration>,
-        reply: impl FnOnce(Trace) -> Reply,
-    ) -> usize {
-        let reply = reply(Trace::of(self.id(), self.node(), slice::from_ref(&command)));
+        let reply = Reply::One(reply, Trace::of(self.id(), self.node(), slice::from_ref(&command)));
         let since = self.0.clock.now();
         let deadline = timeout.map(|timeout| since.plus(timeout));
-        let admitted = self.0.admissions.commands.admit(slice::from_ref(&command), timeout);
-        if let (_, Some(refusal)) = admitted {
-            reply.send(Err(self.0.refused(refusal, 1)));
-            return 0;
+        let (admitted, refusal) = self.0.admissions.commands.admit(slice::from_ref(&command), timeout);
+        match refusal {
+            Some(refusal) => reply.send(Err(self.0.refused(refusal, 1))),
+            None => self.0.submit(UserRequest::Propose { command, reply, since, deadline }),
         }
-        self.0.submit(UserRequest::Propose { command, reply, since, deadline });
-        1
-    }
-
-    /// Like [`propose`](Self::propose), but passes the result to a callback. `done` is called exactly once,
-    /// usually from the group's event loop, so it must not block.
-    pub fn propose_with(
-        &self,
-        command: Bytes,
-        timeout: Option<Duration>,
-        done: Box<dyn FnOnce(Result<Bytes, ProposeError>) + Send>,
-    ) {
-        self.push_proposal(command, timeout, |trace| Reply::Callback(Callback::new(done), trace));
+        // The channel closes without an outcome if the group's runtime was dropped.
+        (async move { outcome.await.unwrap_or(Err(ProposeError::Unknown)) }, admitted)
     }
 
     /// Proposes a batch of commands in order, for little more than the cost of one. `timeout` covers the
@@ -509,12 +483,6 @@ impl Group {
     /// inspections and administration continue.
     pub(super) fn suspend_requests(&self, is_suspended: bool) {
         self.0.is_suspended.store(is_suspended, Relaxed);
-    }
-
-    /// Pauses or resumes log trimming on this node, for example while the log is being copied. The setting
-    /// does not survive a restart.
-    pub fn pause_trimming(&self, paused: bool) {
-        self.0.notify(Event::Host(host::Event::PauseTrimming(paused)));
     }
 
     /// Asks whichever node leads to notify this one promptly, or stops asking.

@@ -16,7 +16,7 @@ use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{self, Query, Read},
     snapshot::SnapshotError,
-    support::unwind::{caught, lock},
+    support::unwind::lock,
     types::{Membership, NodeId, Slot, Time},
 };
 
@@ -63,14 +63,13 @@ pub(super) type Outcome = Result<Bytes, ProposeError>;
 /// Receives the outcome of one proposal. Dropping it reports `Unknown` to the caller.
 pub(super) enum Reply {
     One(oneshot::Sender<Outcome>, Trace),
-    Callback(Callback, Trace),
     Batch { batch: Arc<Batch>, position: usize },
 }
 
 impl Reply {
     fn trace(&self) -> &Trace {
         match self {
-            Self::One(_, trace) | Self::Callback(_, trace) => trace,
+            Self::One(_, trace) => trace,
             Self::Batch { batch, .. } => &batch.trace,
         }
     }
@@ -79,32 +78,8 @@ impl Reply {
         match self {
             // The caller may have stopped waiting.
             Self::One(reply, _) => drop(reply.send(outcome)),
-            Self::Callback(mut callback, _) => callback.call(outcome),
             Self::Batch { batch, position } => lock(&batch.outcomes)[position] = outcome,
         }
-    }
-}
-
-/// A callback that runs exactly once, at the latest when it is dropped.
-pub(super) struct Callback(Option<Box<dyn FnOnce(Outcome) + Send>>);
-
-impl Callback {
-    pub(super) fn new(done: Box<dyn FnOnce(Outcome) + Send>) -> Self {
-        Self(Some(done))
-    }
-
-    fn call(&mut self, outcome: Outcome) {
-        if let Some(done) = self.0.take()
-            && let Err(why) = caught("the callback of a proposal panicked", || done(outcome))
-        {
-            tracing::error!("{why}");
-        }
-    }
-}
-
-impl Drop for Callback {
-    fn drop(&mut self) {
-        self.call(Err(ProposeError::Unknown));
     }
 }
 
@@ -243,11 +218,6 @@ mod tests {
 
     #[test]
     fn a_dropped_reply_reports_an_unknown_outcome() {
-        let (called, heard) = std::sync::mpsc::channel();
-        let callback = Callback::new(Box::new(move |outcome| called.send(outcome).unwrap()));
-        drop(Reply::Callback(callback, Trace::default()));
-        assert_eq!(heard.try_recv(), Ok(Err(ProposeError::Unknown)));
-
         let (reply, mut outcomes) = oneshot::channel();
         let batch = Batch::new(2, reply, Trace::default());
         Reply::Batch { batch: batch.clone(), position: 1 }.send(Ok(Bytes::from_static(b"done")));

@@ -123,7 +123,8 @@ impl Outcomes {
                 Err(_) => counts.other += 1,
             }
         };
-        group.propose_with(Bytes::from(vec![b'x'; 1_000]), None, Box::new(count));
+        let outcome = group.propose(Bytes::from(vec![b'x'; 1_000]));
+        tokio::spawn(async move { count(outcome.await) });
     }
 
     fn take(&self) -> Counts {

@@ -37,15 +37,14 @@ async fn proposals_keep_their_call_order_regardless_of_polling_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_and_callbacks_are_answered_in_order() {
+async fn batches_and_single_commands_are_answered_in_order() {
     let cluster = Cluster::start().await;
     let group = cluster.group(1);
     let batch = group.propose_all((1..=50).map(|index| text(&index.to_string())).collect(), None);
-    let (done, called) = tokio::sync::oneshot::channel();
-    group.propose_with(text("last"), None, Box::new(move |outcome| done.send(outcome).unwrap()));
+    let last = group.propose(text("last"));
     let replies = batch.await.into_iter().map(|reply| reply.unwrap());
     assert!(replies.eq((1..=50).map(|index: u32| index.to_string())));
-    assert_eq!(called.await.unwrap().unwrap(), "51");
+    assert_eq!(last.await.unwrap(), "51");
     assert!(group.propose_all(Vec::new(), None).await.is_empty());
     let batch = group.query_all(Read::Linearizable, vec![Bytes::new(); 2], usize::MAX);
     let answers = batch.await.unwrap().answers;

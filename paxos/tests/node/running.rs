@@ -42,12 +42,10 @@ async fn shutdown_completes_all_requests_and_closes_the_store() {
     let sent = group.propose(text("sent"));
     let read = group.query(Read::Linearizable, Bytes::new());
     let parked = group.query(Read::Stale { at_least: Slot::MAX }, Bytes::new());
-    let (done, called) = tokio::sync::oneshot::channel();
-    group.propose_with(text("called"), None, Box::new(move |outcome| done.send(outcome).unwrap()));
     tokio::task::yield_now().await;
     let not_taken = group.propose(text("not taken"));
     node.shutdown().await.unwrap();
-    for outcome in [sent.await, not_taken.await, called.await.unwrap()] {
+    for outcome in [sent.await, not_taken.await] {
         assert!(matches!(outcome, Err(ProposeError::Unknown | ProposeError::Stopped(_))), "{outcome:?}");
     }
     assert!(matches!(read.await, Err(ReadError::Stopped(_))));

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use paxos::{Group, GroupId, NodeId, Read, internal::GroupExt as _, node::Condition};
+use paxos::{Group, GroupId, NodeId, Read, alarm::AlarmKind, internal::GroupExt as _, node::Condition};
 use paxos_transports::in_process::Faults;
 use tokio::time::sleep;
 
@@ -112,7 +112,7 @@ pub(crate) fn check_no_false_alarm(cluster: &Cluster) {
         assert_eq!(
             (
                 group.metrics().digest_mismatches.get(),
-                group.withheld().filter(is_false),
+                withheld(&group).filter(is_false),
                 group.last_repair().map(|(_, why)| why).filter(is_false)
             ),
             (0, None, None),
@@ -181,7 +181,7 @@ impl Shard<'_> {
         let watch = async {
             loop {
                 for group in nodes.iter().filter_map(|node| self.group(*node)) {
-                    assert_eq!(group.withheld(), None, "a right replica has stopped: {group:?}");
+                    assert_eq!(withheld(&group), None, "a right replica has stopped: {group:?}");
                 }
                 sleep(2 * MILLISECOND).await;
             }
@@ -231,7 +231,7 @@ impl Shard<'_> {
         self.rotate(odd, 1).await.unwrap();
         self.write().await;
         sleep(MINUTE).await;
-        assert!(self.group(odd).unwrap().withheld().unwrap().contains("3 times"));
+        assert!(self.group(odd).unwrap().alarms().text(AlarmKind::Withheld).unwrap().contains("3 times"));
         assert_eq!(self.rotate(odd, 0).await, None);
         assert_ne!(self.cluster.leader(self.id), Some(odd));
 
@@ -241,7 +241,9 @@ impl Shard<'_> {
         self.cluster.start_node(self.nodes[1]).await;
         self.cluster.kill(odd).await;
         self.cluster.start_node(odd).await;
-        assert!(eventually("the replica is open", async || self.group(odd)).await.withheld().is_some());
+        assert!(
+            eventually("the replica is open", async || self.group(odd)).await.condition().withholds_state()
+        );
         self.cluster.recover().await;
         assert_eq!(self.agreed().await, right);
     }
@@ -372,7 +374,14 @@ impl Shard<'_> {
         self.rotate(odd, 1).await.unwrap();
         self.write().await;
         sleep(MINUTE).await;
-        assert!(self.group(odd).unwrap().withheld().unwrap().contains("cannot be set aside"));
+        assert!(
+            self.group(odd)
+                .unwrap()
+                .alarms()
+                .text(AlarmKind::Withheld)
+                .unwrap()
+                .contains("cannot be set aside")
+        );
         database.lock().unwrap().is_full = false;
     }
 
@@ -389,4 +398,10 @@ impl Shard<'_> {
             self.cluster.recover().await;
         }
     }
+}
+
+/// Why the replica withholds its state, if it does.
+fn withheld(group: &Group) -> Option<String> {
+    let kinds = [AlarmKind::Withheld, AlarmKind::StateDisputed, AlarmKind::Unverified];
+    kinds.into_iter().find_map(|kind| group.alarms().text(kind))
 }

@@ -20,7 +20,7 @@
 //!
 //! # Details of the rules
 //!
-//! Every member reports the last handover (`Group::last_handover`) and its reason. A pin ends with that leadership,
+//! Every member reports the last handover and its reason. A pin ends with that leadership,
 //! when the voters or their priorities change, or when the leader's latency has tripled and grown by 50 ms while
 //! another voter is faster.
 //!

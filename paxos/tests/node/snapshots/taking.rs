@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use paxos::{FileSnapshots, MemorySnapshots, Node, NodeError, Read, Slot, SnapshotError, node::Config};
+use paxos::{
+    FileSnapshots, MemorySnapshots, Node, NodeError, Read, Slot, SnapshotError, internal::GroupExt as _,
+    node::Config,
+};
 
 use super::{eager, local_list, write};
 use crate::{

@@ -205,13 +205,9 @@ async fn change_group(
     loop {
         // The local membership must include every change that has been acknowledged. A replica that refuses
         // reads leaves that check to the leader, which compares the version.
-        let may_be_stale = matches!(
-            replica.condition(),
-            Condition::Unverified
-                | Condition::Disputed
-                | Condition::Withheld
-                | Condition::Standby { awaits_upgrade: true }
-        );
+        let condition = replica.condition();
+        let may_be_stale =
+            condition.withholds_state() || condition == Condition::Standby { awaits_upgrade: true };
         if !may_be_stale
             && let Err(error) =
                 timeout_at(deadline, replica.read_barrier()).await.unwrap_or(Err(ReadError::Expired))

@@ -53,7 +53,7 @@ async fn with_fault(name: &str, kind: ErrorKind) -> (Cluster<KvMachine<InEngine>
 
 async fn until_it_serves(cluster: &Cluster<KvMachine<InEngine>>) {
     let second = cluster.replica(2);
-    while second.group().withheld().is_some() || second.handle().query(&()).await != Ok(1) {
+    while second.group().condition().withholds_state() || second.handle().query(&()).await != Ok(1) {
         assert_eq!(second.group().status().await.halted, None);
         sleep(Duration::from_millis(20)).await;
     }

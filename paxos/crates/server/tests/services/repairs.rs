@@ -97,7 +97,7 @@ async fn another_release_stops_and_raises_an_alarm_only_if_its_state_differs() {
         let upgraded = cluster.restart_with(3, move |_| Ok(Machine::new(stock::<true>(items)))).await;
         sleep(Duration::from_secs(5)).await;
         assert!(upgraded.group().metrics().digests.get() > 0);
-        assert_eq!(upgraded.group().withheld().is_some(), differs);
+        assert_eq!(upgraded.group().condition().withholds_state(), differs);
         assert_eq!(cluster.replica(1).handle().query(&0).await, Ok(0));
         let text = alarm(&cluster, 1, AlarmKind::StateDiffers);
         assert_eq!(text.map(|text| text.contains("stop the rollout")), differs.then_some(true));
@@ -145,7 +145,9 @@ async fn with_suspended_third_node() -> Cluster<Stock<true>> {
         cluster.restart(node).await;
     }
     sleep(Duration::from_mins(10)).await;
-    assert!(cluster.replica(3).group().withheld().unwrap().contains("proves nothing"));
+    assert!(
+        cluster.replica(3).group().alarms().text(AlarmKind::Withheld).unwrap().contains("proves nothing")
+    );
     assert!(alarm(&cluster, 1, AlarmKind::StateDiffers).is_some());
     cluster
 }
@@ -169,12 +171,13 @@ async fn an_operator_can_choose_a_state_that_was_outvoted() {
 async fn an_outvoted_state_stays_withheld_through_a_restart_and_a_failed_adoption() {
     let mut cluster = with_suspended_third_node().await;
     cluster.restart(3).await;
-    assert!(cluster.replica(3).group().withheld().is_some());
+    assert!(cluster.replica(3).group().condition().withholds_state());
     cluster.kill(1).await;
     cluster.replica(3).group().adopt_state(NodeId(1)).await.unwrap_err();
     sleep(Duration::from_mins(10)).await;
     assert!(
-        cluster.replica(3).group().withheld().is_some() && cluster.replica(3).group().last_repair().is_none()
+        cluster.replica(3).group().condition().withholds_state()
+            && cluster.replica(3).group().last_repair().is_none()
     );
 }
 
