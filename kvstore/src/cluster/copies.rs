@@ -57,7 +57,11 @@ impl Copies {
         };
         let is_offered = !self.is_withdrawn.load(Relaxed) && !local.iter().any(is_damaged);
         for (replica, status) in local.iter().zip(statuses) {
-            if is_offered && status.condition.serves() && !status.replica.lacks_snapshot {
+            if is_offered
+                && status.condition.serves()
+                && !status.replica.lacks_snapshot
+                && !status.replica.withholds_state
+            {
                 slots[replica.index] = status.applied.0;
             }
         }

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::{Replica, leader::Leader, placement::Handover, status::Status};
+use super::{Replica, catch_up::Restraint, leader::Leader, placement::Handover, status::Status};
 use crate::types::{Ballot, Time};
 
 impl Replica {
@@ -60,7 +60,8 @@ impl Replica {
             fetch: base.fetch_status(),
             stranded: base.stranded(),
             trimmed: base.log.trimmed(),
-            lacks_snapshot: base.lacks_snapshot(),
+            lacks_snapshot: base.has_lost_state(),
+            withholds_state: base.catch_up.restraint == Restraint::Withheld,
             damaged: base.log.damage.count(),
             undecided: leader.and_then(Leader::undecided),
             repaired: base.log.damage.repaired(),

@@ -43,6 +43,8 @@ pub struct Status {
     /// Whether no local snapshot covers the trimmed part of the log, because all snapshots are damaged or
     /// missing. Nothing is applied until one is fetched from a peer.
     pub lacks_snapshot: bool,
+    /// Whether the driver keeps the state from the peers, because it is wrong or unconfirmed.
+    pub withholds_state: bool,
     /// The number of damaged slots that are not repaired yet.
     pub damaged: usize,
     /// The slot at which the leader is blocked because too few voters have an intact record of it.

@@ -538,7 +538,8 @@ impl<C> Host<C> {
             digest: None,
             restoring: machine.restoring().map(|(upto, _)| upto),
             snapshots_off: self.parts.snapshots.blocker(),
-            halted: group.health.reason(Cause::Paused),
+            halted: None,
+            paused: group.health.reason(Cause::Paused),
             condition: group.health.condition(),
         }
     }

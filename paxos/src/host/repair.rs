@@ -297,7 +297,8 @@ impl Repair {
         if !self.state.is_healthy() || !cx.machine.is_on_standby() {
             let status = cx.replica.status(cx.now);
             let can_catch_up = status.chosen >= trimmed || planted::is(Bug::EmptyPeerIsHealthy);
-            let is_healthy = self.state.is_healthy() && !status.lacks_snapshot && can_catch_up;
+            let offers_state = !status.lacks_snapshot && !status.withholds_state;
+            let is_healthy = self.state.is_healthy() && offers_state && can_catch_up;
             cx.io.send_audit(&[from], Extension::Condition { is_healthy }.into());
         }
         cx.replica.fill(needs);

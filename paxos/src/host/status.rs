@@ -30,8 +30,9 @@ pub struct GroupStatus {
     /// could not be read back, or the snapshot store has failed permanently or three times in a row.
     pub snapshots_off: Option<String>,
     /// Why the group stopped or halted. If set, the other fields describe its last state before that.
-    /// Also set while the state machine is [paused](crate::node::PoisonState::Paused) before a poison command.
     pub halted: Option<String>,
+    /// Why the state machine is [paused](crate::node::PoisonState::Paused) before a poison command.
+    pub paused: Option<String>,
     /// Whether the replica serves, and if not, why.
     pub condition: Condition,
 }
@@ -60,6 +61,8 @@ pub struct InSync {
 pub enum Obstacle {
     /// The group has stopped or halted on this node, for this reason.
     Halted(String),
+    /// The state machine is paused before a poison command, for this reason.
+    Paused(String),
     /// Peers have trimmed entries that this node needs, and it has no snapshot store. Holds the slot of their
     /// snapshot.
     Stranded(Slot),
@@ -120,10 +123,10 @@ impl GroupStatus {
         // No entry after a damaged one is applied, however small the lag is.
         let awaits_repair = replica.undecided.is_some() || (replica.damaged > 0 && lag_slots > 0);
         let unready = (!self.condition.may_be_ready()).then_some(Obstacle::Condition(self.condition));
-        // Such a replica provides no snapshots, although it has a state.
         let is_withheld = !self.condition.admits(Need::Any);
         let by_severity = [
             self.halted.clone().map(Obstacle::Halted),
+            self.paused.clone().map(Obstacle::Paused),
             replica.stranded.map(Obstacle::Stranded),
             replica.fetch.map(Obstacle::Fetching),
             self.restoring.map(Obstacle::Restoring),

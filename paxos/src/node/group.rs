@@ -558,7 +558,7 @@ impl Group {
     /// | kills the process | notices that during the next replay, and names the slots and then the command | 3 restarts, or 2 if it `may_be_slow` |
     ///
     /// A *paused* node has applied everything before the command's slot. It votes and serves stale reads, and
-    /// rejects other requests with `Stopped`. Its status (`node::GroupStatus::halted`) says that it has halted, but
+    /// rejects other requests with `Stopped`. Its status (`node::GroupStatus::paused`) says why, but
     /// `Group::wait_halted` does not return, so your administration interface stays up. A restart tries the command
     /// again. So does the node itself 30 s after an error, which may have had a local cause.
     pub fn poison(&self) -> watch::Receiver<Option<Poison>> {

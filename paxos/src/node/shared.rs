@@ -127,7 +127,8 @@ impl Shared {
     pub(super) fn in_sync(&self, status: &GroupStatus, max_lag_slots: u64) -> InSync {
         let is_disk_stalled = self.metrics.disk_stalled.get() > 0;
         let sync = status.in_sync(max_lag_slots);
-        let stall = (is_disk_stalled && status.halted.is_none()).then_some(Obstacle::DiskStalled);
+        let applies = status.halted.is_none() && status.paused.is_none();
+        let stall = (is_disk_stalled && applies).then_some(Obstacle::DiskStalled);
         let ahead =
             (self.slot_ahead_of_log > sync.known).then_some(Obstacle::AheadOfLog(self.slot_ahead_of_log));
         let obstacle = stall.or(sync.obstacle).or(ahead);
@@ -135,8 +136,9 @@ impl Shared {
     }
 
     pub(super) fn last_status(&self) -> GroupStatus {
-        let halted = self.halted().or_else(|| self.health.reason(Cause::Paused));
-        GroupStatus { halted, condition: self.health.condition(), ..lock(&self.last_status).clone() }
+        let halted = self.halted();
+        let paused = self.health.reason(Cause::Paused);
+        GroupStatus { halted, paused, condition: self.health.condition(), ..lock(&self.last_status).clone() }
     }
 
     /// Counts rejected requests and returns the error for their caller.

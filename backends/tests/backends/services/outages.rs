@@ -98,7 +98,7 @@ async fn operate(group: &Group, line: &str) -> Result<String, Box<dyn std::error
             return Ok(format!("{:?} {} {:x?}", status.replica.standing, status.applied, status.digest));
         }
         ["halted"] => return Ok(group.halted().ok_or("running")?),
-        ["paused"] => return Ok(group.status().await.halted.ok_or("running")?),
+        ["paused"] => return Ok(group.status().await.paused.ok_or("running")?),
         ["skip"] => {
             let poison = group.poison().borrow().clone().ok_or("no poison")?;
             group.skip(&poison.suspects[0], false).await?;

@@ -400,6 +400,7 @@ impl Auth {
         own.is_some_and(|member| member.storage.is_some())
             && matches!(status.replica.standing, Standing::Voter | Standing::Learner)
             && !status.replica.lacks_snapshot
+            && !status.replica.withholds_state
     }
 
     /// Whether this node has applied all of the log that it has, and found no users in it.

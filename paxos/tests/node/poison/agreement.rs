@@ -158,7 +158,9 @@ async fn a_paused_node_names_the_command_and_rejects_requests_that_would_wait() 
     let (cluster, command) = Cluster::poisoned().await;
     assert_eq!(command.payload, word("panic"));
     let group = cluster.group(2);
-    let why = group.status().await.halted.unwrap();
+    let status = group.status().await;
+    assert_eq!(status.halted, None);
+    let why = status.paused.unwrap();
     assert!(why.contains(&format!("command {} in slot {}", command.id, command.slot)), "{why}");
     assert_eq!(group.halted(), None, "a service that exits when its group halts must stay up");
     let Err(ProposeError::Stopped(refusal)) = group.propose(word("c")).await else { panic!() };

@@ -86,7 +86,8 @@ fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Gr
         leader: status.leader.map(|ballot| ballot.node.0),
         ballot: BallotReport { round: ballot.round, node: ballot.node.0 },
         standing: standing.into(),
-        halted: group.halted.is_some(),
+        // Release 0.2.6 reads a pause from this field.
+        halted: group.halted.is_some() || group.paused.is_some(),
         in_sync: out_of_sync.is_none(),
         out_of_sync,
         chosen: status.chosen.0,
@@ -155,7 +156,7 @@ fn pending_admission(local: &Context<'_>, status: &Status) -> Option<String> {
 /// Why a replica is not in sync, and what to do.
 fn describe(program: Program, obstacle: &Obstacle) -> String {
     match obstacle {
-        Obstacle::Halted(why) => format!("it has halted: {why}"),
+        Obstacle::Halted(why) | Obstacle::Paused(why) => format!("it has halted: {why}"),
         Obstacle::Stranded(slot) => format!(
             "it cannot catch up: the other nodes have trimmed their logs up to slot {slot}, and it cannot fetch a \
              snapshot from them"

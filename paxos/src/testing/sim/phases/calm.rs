@@ -264,7 +264,12 @@ fn all_repaired(cluster: &Cluster<'_>, group: usize) -> Check {
     // A sole member has nobody to repair it.
     for node in members.iter().filter(|_| members.len() > 1).map(|node| &cluster.nodes[*node]) {
         let Some(status) = node.status(group) else { continue };
-        ensure!(!status.lacks_snapshot, "repair", "{} still lacks a snapshot of group {id}", node.id());
+        ensure!(
+            !status.lacks_snapshot && !status.withholds_state,
+            "repair",
+            "{} still lacks a snapshot of group {id}",
+            node.id()
+        );
         let damaged =
             node.hardware.disk.view.group(id).damaged.first().filter(|slot| **slot <= status.chosen);
         ensure!(

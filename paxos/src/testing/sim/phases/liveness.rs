@@ -132,7 +132,7 @@ fn is_majority(cluster: &Cluster<'_>, group: usize, nodes: &[usize]) -> bool {
     let intact = || {
         nodes.iter().map(|node| &cluster.nodes[*node]).filter(|node| {
             node.durable(group).damaged.is_empty()
-                && node.status(group).is_some_and(|it| !it.lacks_snapshot)
+                && node.status(group).is_some_and(|it| !it.lacks_snapshot && !it.withholds_state)
                 && node.instance(group).is_some_and(|it| !it.replica().abstains())
                 && !has_outrun_rebuild(cluster, group, node, nodes)
         })
