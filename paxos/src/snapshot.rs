@@ -57,18 +57,9 @@ pub struct SnapshotHeader {
     /// The running hash of all entries up to `upto` ([`LogHash`](crate::core::LogHash)), or zero if it is
     /// unknown.
     pub hash: u64,
-}
-
-/// The encoding of a [`SnapshotHeader`], whose public fields are fixed.
-#[derive(Serialize, Deserialize)]
-struct StoredHeader {
-    group: GroupId,
-    upto: Slot,
-    membership: ChosenMembership,
-    origins: Origins,
-    hash: u64,
+    /// The commands up to `upto` that the group has agreed to skip. The driver sets this when it stores the header.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    skipped: BTreeSet<(Slot, ProposalId)>,
+    pub skipped: BTreeSet<(Slot, ProposalId)>,
 }
 
 /// A snapshot header could not be decoded.
@@ -79,32 +70,17 @@ pub struct MalformedHeader(alloc::string::String);
 impl SnapshotHeader {
     /// Encodes the header as a CBOR map with named fields, so that later versions can add fields.
     pub fn encode(&self) -> Vec<u8> {
-        let Self { group, upto, membership, mut origins, hash } = self.clone();
-        let skipped = core::mem::take(&mut origins.skipped);
         let mut bytes = Vec::new();
-        let stored = StoredHeader { group, upto, membership, origins, hash, skipped };
-        ciborium::into_writer(&stored, &mut bytes).expect("plain fields can be encoded into memory");
+        ciborium::into_writer(self, &mut bytes).expect("plain fields can be encoded into memory");
         bytes
     }
 
     /// Decodes the output of [`encode`](Self::encode). Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedHeader> {
         let mut rest = bytes;
-        let StoredHeader { group, upto, membership, origins, hash, skipped } =
+        let header =
             ciborium::from_reader(&mut rest).map_err(|error| MalformedHeader(alloc::format!("{error}")))?;
-        let header = Self { group, upto, membership, origins: Origins { skipped, ..origins }, hash };
         if rest.is_empty() { Ok(header) } else { Err(MalformedHeader("trailing bytes".into())) }
-    }
-
-    /// Records which of the `decided` commands the state has skipped.
-    #[cfg(feature = "runtime")]
-    pub(crate) fn set_skips(&mut self, decided: impl Iterator<Item = (Slot, ProposalId)>) {
-        self.origins.skipped = decided.filter(|(slot, _)| *slot <= self.upto).collect();
-    }
-
-    #[cfg(feature = "runtime")]
-    pub(crate) fn take_skips(&mut self) -> BTreeSet<(Slot, ProposalId)> {
-        core::mem::take(&mut self.origins.skipped)
     }
 }
 
@@ -117,9 +93,6 @@ impl SnapshotHeader {
 #[serde(transparent)]
 pub struct Origins {
     last: BTreeMap<NodeId, (Incarnation, u64)>,
-    /// The admitted commands that the group has agreed to skip. Set only in the header of a stored snapshot.
-    #[serde(skip)]
-    skipped: BTreeSet<(Slot, ProposalId)>,
 }
 
 impl Origins {
@@ -194,23 +167,38 @@ mod tests {
     }
 
     #[test]
+    fn headers_keep_the_bytes_of_release_0_2_6() {
+        // The map's entries, from a snapshot that the release has saved.
+        let fields: &[u8] =
+            b"egroup\x00dupto\x19\x01\xbdjmembership\xa3bat\x02fballot\xa2eround\x01dnode\x01\
+            jmembership\xa3gversion\x02gmembers\x81\xa6dnode\x01gstorage\x1be\x1b\xc5\x82\x91\xe1\xce\xc0\
+            gaddresso127.0.0.1:17611droleevoterkfirst_round\x00hpriority\x00\
+            gremoved\x82\x1bidentity\x1b\xfe\xfd>\xcd_\xacM\x1d\
+            gorigins\xa1\x01\x82\x1b\x01\xa2\xe5\xa4\x06\t\x00\x00\x19\x01\xbcdhash\x1b5\xf5\xd53K`\xfd\x89";
+        let skip: &[u8] = b"gskipped\x81\x82\x09\xa3dnode\x01kincarnation\x07hsequence\x01";
+        for (bytes, skipped) in [
+            ([&b"\xa5"[..], fields].concat(), BTreeSet::new()),
+            ([&b"\xa6"[..], fields, skip].concat(), [(Slot(9), id(7, 1))].into()),
+        ] {
+            let header = SnapshotHeader::decode(&bytes).unwrap();
+            assert_eq!((header.upto, &header.skipped), (Slot(445), &skipped));
+            assert_eq!(header.encode(), bytes);
+        }
+    }
+
+    #[test]
     fn a_header_round_trips_and_a_damaged_one_is_rejected() {
         let mut origins = Origins::default();
         assert!(origins.admit(id(7, 1)));
-        origins.skipped.insert((Slot(9), id(7, 1)));
         let header = SnapshotHeader {
             group: GroupId(3),
             upto: Slot(1_000),
             membership: ChosenMembership::first(Membership::new([Member::voter(NodeId(1), "here")])),
             origins,
             hash: u64::MAX,
+            skipped: [(Slot(9), id(7, 1))].into(),
         };
         let bytes = header.encode();
-        let earlier_release: SnapshotHeader = ciborium::from_reader(&bytes[..]).unwrap();
-        assert_eq!(
-            (earlier_release.hash, &earlier_release.origins.last),
-            (header.hash, &header.origins.last)
-        );
         assert_eq!(SnapshotHeader::decode(&bytes), Ok(header));
         for cut in 0..bytes.len() {
             assert!(SnapshotHeader::decode(&bytes[..cut]).is_err(), "cut after {cut}");

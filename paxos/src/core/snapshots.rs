@@ -373,6 +373,7 @@ impl Base {
             membership: self.log.memberships.as_of(upto).filter(known)?.clone(),
             origins: if forgets { Origins::default() } else { self.applying.origins().clone() },
             hash: self.applying.history.latest().hash,
+            ..SnapshotHeader::default()
         })
     }
 

@@ -169,7 +169,9 @@ impl Snapshots {
 
     /// Freezes the machine, which should be at the header's slot, and saves that state in a job.
     pub(super) fn save<I: Io>(&mut self, cx: &mut Context<'_, I>, mut header: SnapshotHeader) {
-        header.set_skips(cx.group.guard.decided().iter().map(|skip| (skip.slot, skip.command)));
+        let decided = cx.group.guard.decided();
+        let covered = decided.iter().filter(|skip| skip.slot <= header.upto);
+        header.skipped = covered.map(|skip| (skip.slot, skip.command)).collect();
         let upto = header.upto;
         let source = match self.freeze(cx, upto) {
             Ok(source) => source,

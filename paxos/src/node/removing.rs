@@ -171,7 +171,7 @@ async fn may_have_stored_skips(environment: &Environment, group: GroupId) -> boo
     let has_skips = move || {
         let (_, skips) = poison::load(&*snapshots, group)?;
         let header = newest_header(&*snapshots, group)?;
-        Ok(!skips.decided.is_empty() || header.is_some_and(|mut header| !header.take_skips().is_empty()))
+        Ok(!skips.decided.is_empty() || header.is_some_and(|header| !header.skipped.is_empty()))
     };
     !matches!(environment.blocking(move || store::call(has_skips)).await, Some(Ok(false)))
 }

@@ -19,7 +19,7 @@ use crate::{
         store::{self, Cancel},
     },
     recovery::state::{LogState, OpenError, Opened},
-    snapshot::{Found, Origins, SnapshotHeader, SnapshotStore, checkpoint},
+    snapshot::{Found, SnapshotHeader, SnapshotStore, checkpoint},
     state_machine::{Chosen, MachineError, Provenance, StateMachine},
     storage::RecoveredGroup,
     support::unwind::lock,
@@ -102,10 +102,10 @@ impl Node {
                     ballot: Ballot::ZERO,
                     membership: membership.clone(),
                 },
-                origins: Origins::default(),
                 // The hash differs between bootstraps, so that their logs are never mistaken for each other. It
                 // must not be zero, which means unknown.
                 hash: identity.storage.0 | 1,
+                ..SnapshotHeader::default()
             };
             let own = Provenance::new(identity, group);
             let (machine, opened) = self

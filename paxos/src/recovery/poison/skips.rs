@@ -26,7 +26,10 @@ impl Skip {
     /// Removes the skips that `header` records, and returns them.
     #[cfg(feature = "runtime")]
     pub(crate) fn take_from(header: &mut SnapshotHeader) -> BTreeSet<Self> {
-        header.take_skips().into_iter().map(|(slot, command)| Self { slot, command }).collect()
+        core::mem::take(&mut header.skipped)
+            .into_iter()
+            .map(|(slot, command)| Self { slot, command })
+            .collect()
     }
 }
 
