@@ -100,12 +100,6 @@ impl Node {
         recovered.iter().filter(|(_, log)| !LogState::of(log).is_empty).map(|(group, _)| *group).collect()
     }
 
-    /// Why this node could not restart from its own files, as far as the [scrub](super::Config::scrub_interval) knows.
-    /// It still has the state in memory, so save a backup, and rebuild the node if the list stays non-empty.
-    pub fn restart_obstacles(&self) -> Vec<String> {
-        self.environment.findings.describe()
-    }
-
     /// Makes this node vote only while the directory that is at `path` now, or any file, stays there; see
     /// [`Condition::FilesLost`](super::Condition::FilesLost). Use it for a state machine on disk. The
     /// node already does that for [its log](crate::Storage::paths) and [its snapshots](crate::SnapshotStore::directory).

@@ -179,7 +179,7 @@ pub use self::{
     report::{Failure, Report},
     rig::{DiskCopy, Ending, NodeCopy, Packet, Rig},
     sessions::Retrying,
-    shrink::{Progress, Shrunk, shrink, shrink_with_progress},
+    shrink::{Shrunk, shrink},
     typed::{OfTyped, TypedAuditor, TypedScript, TypedWorkload},
 };
 pub use super::random::Random;

@@ -24,7 +24,7 @@ pub struct Shrunk {
 
 /// The progress of a search.
 #[derive(Clone, Copy, Debug)]
-pub struct Progress<'a> {
+pub(super) struct Progress<'a> {
     /// The number of runs so far.
     pub runs: u64,
     /// The options of the smallest failing run so far.
@@ -44,7 +44,7 @@ pub fn shrink<W: Workload>(seed: u64, options: &Options, workload: &W, tries: u6
 }
 
 /// Like [`shrink`], but calls `on_progress` for every run, since a search may take minutes.
-pub fn shrink_with_progress<W: Workload>(
+pub(super) fn shrink_with_progress<W: Workload>(
     seed: u64,
     options: &Options,
     workload: &W,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Check, Entry, Log, Reference, caught, expect, write};
 use crate::{
-    sessions::{Answer, Command},
+    sessions::{Answer, Command, SessionId},
     state_machine::{MachineError, Persistent, Provenance, SnapshotSource, StateMachine},
     testing::{
         database::{Database, Interrupted},
@@ -167,9 +167,12 @@ impl<M: StateMachine> OnDisk<'_, M> {
 
     /// Whether the machine is inside [`Sessions`](crate::sessions::Sessions), which shows in how it answers.
     fn has_sessions(&self) -> Outcome<bool> {
-        let log = Log::new(&[Command::Open { ttl_ms: 1_000, stamp_ms: 1 }.encode()]);
-        let replies = Check::run_all(&mut (self.check.new)(), &log.entries, 1)?;
-        Ok(replies.iter().flatten().any(|reply| matches!(Answer::decode(reply), Some(Answer::Opened(_)))))
+        let open = Command::Open { ttl_ms: 1_000, stamp_ms: 1 };
+        let close = Command::Close { session: SessionId(0), stamp_ms: 1 };
+        let log = Log::new(&[open.encode(), close.encode()]);
+        let replies = Check::run_all(&mut (self.check.new)(), &log.entries, 1)?.concat();
+        let answers: Vec<_> = replies.iter().map(Answer::decode).collect();
+        Ok(matches!(answers[..], [Some(Answer::Opened(_)), Some(Answer::Closed), ..]))
     }
 
     /// For machines without checkpoints: restarts after every `length` entries.
