@@ -64,6 +64,7 @@
 //! | [`node`] | [`Node`] and [`Group`]: membership, leadership, status, and requests as bytes |
 //! | [`placement`] | more data than one machine holds: many groups, each on a few nodes, moved and repaired automatically |
 //! | [`StateMachine`], [`sessions`], [`router`] | the lower level: your own formats, exactly-once retries, and several machines in one group |
+//! | [`comparison`] | digests and listings of a hand-written machine's state, by which replicas are compared |
 //! | [`snapshot`], [`replay`] | snapshot stores, and offline recovery from one node's storage |
 //! | [`metrics`], [`alarm`] | counters, gauges and histograms in the Prometheus text format, and problems that need an operator |
 //!
@@ -74,9 +75,10 @@
 //! | [`storage`], [`transport`] | the traits and their contracts |
 //! | [`plugins`] | registration, after which `paxos-server`, `kvstore` and the benchmarks can use an implementation |
 //! | [`record`], [`wire`] | ready-made formats for log records and network frames |
+//! | [`directory`] | making the files of a store durable |
 //! | [`testing`] | conformance suites for the traits, and a seeded cluster simulator (feature `testing`) |
 //!
-//! # Internals
+//! # For authors of drivers
 //!
 //! These are `no_std`, and public so that you can write a driver for another runtime.
 //!
