@@ -1,4 +1,4 @@
-//! The table of [kept replies](paxos::internal::service::KeptReplies). The first command with an idempotency key creates it. Its rows differ
+//! The table of [kept replies](KeptReplies). The first command with an idempotency key creates it. Its rows differ
 //! between replicas.
 
 use paxos::{ApplyCommand, internal::service::KeptReplies};

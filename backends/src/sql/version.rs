@@ -1,4 +1,4 @@
-//! Which SQLite the group uses, and whether this replica's rows are confirmed; see [`paxos::interpreter`].
+//! Which SQLite the group uses, and whether this replica's rows are confirmed; see [`Interpreter`].
 //!
 //! The record is a third row of `paxos_state`, whose `format` is a blob. Its `applied` is -1 until an earlier release commits,
 //! which knows nothing of the record and so voids it. Without a record, the [`Behavior`] is all that is known.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use kvstore_engine::ClusterVersion;
-use paxos::{Node, NodeId, node::ClusterClock};
+use paxos::{Node, NodeId, internal::NodeExt as _, node::ClusterClock};
 use tokio::time::sleep;
 
 use super::{announcement::Announcement, load::Load, replicas::Replicas, view::View};

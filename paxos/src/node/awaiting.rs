@@ -10,7 +10,7 @@ use crate::types::NodeId;
 pub(super) struct Awaiting {
     /// Whether this node asks its peers for that.
     pub(super) is_asking: bool,
-    /// From [`Group::notify_promptly`](super::Group::notify_promptly).
+    /// From `GroupExt::notify_promptly`.
     pub(super) named: Vec<NodeId>,
     /// The peers that have asked, each with the time until which that counts.
     pub(super) asking: BTreeMap<NodeId, Instant>,

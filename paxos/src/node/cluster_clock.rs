@@ -3,7 +3,7 @@
 use std::{
     fmt,
     string::{String, ToString},
-    sync::{Arc, atomic::AtomicBool},
+    sync::Arc,
     time::Duration,
     vec::Vec,
 };
@@ -14,7 +14,6 @@ use super::{liveness::Liveness, running::Node};
 use crate::{
     cluster::clock::{Clock, Gap, Micros, Reading, TOLERANCE, duration, micros},
     support::opaque::Opaque,
-    types::NodeId,
 };
 
 /// The time on which the nodes agree, whatever their wall clocks do; see `paxos/book/operations/clocks.md`.

@@ -19,10 +19,9 @@ use tokio::{
 use super::{event::Event, group::Group};
 use crate::{
     alarm::AlarmKind,
-    host::{self, Cause, Condition},
+    host::{self, Cause},
     recovery::listing::{Listing, Places, Scope},
     state_machine::row_digests::{self, Compared},
-    support::unwind::lock,
     types::{MAX_MEMBERS, NodeId, Slot},
     wire::audit::{Inquiry, Listed},
 };

@@ -151,6 +151,9 @@ impl GroupExt for Group {
 
 /// What a server needs from a [`Node`].
 pub trait NodeExt {
+    /// Refuses the peers whose announcement shows a release before 0.2.6. Only the first call counts.
+    fn refuse_old_announcements(&self, is_old: fn(&[u8]) -> bool);
+
     /// Adds the requests for maintenance that an earlier process has stored, and returns those to store now.
     fn merge_maintenance(&self, stored: Vec<Record>) -> Vec<Record>;
 
@@ -162,6 +165,10 @@ pub trait NodeExt {
 }
 
 impl NodeExt for Node {
+    fn refuse_old_announcements(&self, is_old: fn(&[u8]) -> bool) {
+        self.environment.liveness.old_peers.is_old_announcement.get_or_init(|| is_old);
+    }
+
     fn merge_maintenance(&self, stored: Vec<Record>) -> Vec<Record> {
         let liveness = self.liveness();
         liveness.maintenance.merge(stored, liveness.wall_clock());

@@ -5,7 +5,8 @@ use std::{
     string::String,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
-    vec::{self, Vec},
+    vec,
+    vec::Vec,
 };
 
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration, vec::Vec};
 
 use tokio::time::timeout;
 
-use super::{environment::Environment, event::Event, group::Group, running::Node, schedule::Record};
+use super::{environment::Environment, event::Event, group::Group, running::Node};
 use crate::{host, types::NodeId};
 
 const INTERVAL: Duration = Duration::from_millis(250);

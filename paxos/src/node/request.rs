@@ -1,7 +1,6 @@
 //! User requests and their reply channels.
 
 use std::{
-    boxed::Box,
     mem,
     sync::{Arc, Mutex, PoisonError},
     vec::Vec,

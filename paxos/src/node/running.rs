@@ -196,12 +196,6 @@ impl Node {
         Ok(())
     }
 
-    /// Refuses the peers whose announcement shows a release before 0.2.6. Only the first call counts.
-    #[doc(hidden)]
-    pub fn refuse_old_announcements(&self, is_old: fn(&[u8]) -> bool) {
-        self.environment.liveness.old_peers.is_old_announcement.get_or_init(|| is_old);
-    }
-
     /// Sends a best-effort message to the services on all peers, bypassing groups and their logs. Use it for
     /// short-lived data. Peers receive it through [`on_broadcast`](Self::on_broadcast).
     ///

@@ -16,7 +16,6 @@ use crate::{
     replay::{self, ReplayError},
     snapshot::{Origins, SnapshotHeader},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
-    support::unwind::lock,
     types::{Entry, EntryKind, Slot},
 };
 

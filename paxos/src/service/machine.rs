@@ -314,13 +314,13 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 }
 
-/// The state is saved and replayed together with the session table.
 /// For a restored state that is about to bootstrap a new cluster.
 pub fn set_time_back_to<S: Service>(machine: &mut Machine<S>, time_ms: u64) {
     machine.state.set_back_to(time_ms);
     machine.install(machine.state);
 }
 
+/// The state is saved and replayed together with the session table.
 impl<S: Service> Persistent for Machine<S> {
     fn interpreter(&mut self) -> Option<Interpreter> {
         self.sessions.persistent()?.interpreter()

@@ -114,8 +114,6 @@ mod versions;
 mod watch;
 mod watchers;
 
-#[cfg(feature = "testing")]
-pub(crate) use self::format::{raise, stamp};
 pub use self::{
     endpoint::{Cursor, Endpoint},
     error::Error,

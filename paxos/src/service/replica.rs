@@ -31,7 +31,10 @@ use super::{
 use crate::{
     alarm::AlarmKind,
     error::{ProposeError, ReadError},
-    node::{Group, Node, NodeError, Read, ext::GroupExt as _},
+    node::{
+        Group, Node, NodeError, Read,
+        ext::{GroupExt as _, NodeExt as _},
+    },
     planted::{self, Bug},
     sessions::{Batcher, ClientOptions, Link, Proposer},
     state_machine::StateMachine,

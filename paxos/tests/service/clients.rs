@@ -41,7 +41,7 @@ pub(crate) struct Caller {
 impl Caller {
     pub(crate) fn new(shard: GroupId, handle: &Handle<impl Service>) -> Self {
         Self {
-            handle: Handle::new(AnyRelease(endpoint(&handle))),
+            handle: Handle::new(AnyRelease(endpoint(handle))),
             shard,
             id: fastrand::u32(..),
             submitted: Arc::default(),

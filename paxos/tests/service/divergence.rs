@@ -403,5 +403,8 @@ impl Shard<'_> {
 /// Why the replica withholds its state, if it does.
 fn withheld(group: &Group) -> Option<String> {
     let kinds = [AlarmKind::Withheld, AlarmKind::StateDisputed, AlarmKind::Unverified];
-    kinds.into_iter().find_map(|kind| group.alarms().text(kind))
+    kinds
+        .into_iter()
+        .find_map(|kind| group.alarms().text(kind))
+        .filter(|_| group.condition().withholds_state())
 }

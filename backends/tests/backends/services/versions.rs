@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use paxos::{Slot, StateMachine, Persistent};
+use paxos::{Persistent, Slot, StateMachine};
 use paxos_backends::{internal::open_replaceable, sql};
 
 use super::sql::{Replica, Shell, TABLE, insert, sqlite};

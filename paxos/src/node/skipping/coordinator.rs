@@ -10,7 +10,7 @@ use crate::{
     node::{group::Group, shared::Shared},
     recovery::poison::Skip,
     state_machine::ApplyCommand,
-    types::{NodeId, ProposalId, Slot},
+    types::NodeId,
     wire::skip::SkipMessage,
 };
 

@@ -61,7 +61,7 @@ impl<W: Workload> AnyWorkload for W {
 
     fn setup(&self) -> Vec<Bytes> {
         self.as_service()
-            .map(|(version, _)| service::raise(version, START_MS))
+            .map(|(version, _)| service::format::raise(version, START_MS))
             .into_iter()
             .chain(W::setup(self))
             .collect()

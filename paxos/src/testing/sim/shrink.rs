@@ -26,11 +26,11 @@ pub struct Shrunk {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress<'a> {
     /// The number of runs so far.
-    pub runs: u64,
+    pub(super) runs: u64,
     /// The options of the smallest failing run so far.
-    pub smallest: &'a Options,
+    pub(super) smallest: &'a Options,
     /// The failure of that run.
-    pub failure: &'a Failure,
+    pub(super) failure: &'a Failure,
 }
 
 /// Searches for the smallest set of faults, nodes, groups, clients and storms that still violates the same

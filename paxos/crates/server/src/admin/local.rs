@@ -176,7 +176,7 @@ impl LocalNode {
     /// Whether clients should be sent to this node, whose status is `report`.
     pub(crate) fn takes_traffic(&self, view: &dyn View, report: &Report) -> bool {
         !report.stopping
-            && !view.groups().iter().all(Group::awaits_upgrade)
+            && !view.groups().iter().all(awaits_upgrade)
             && self.context.state.get().takes_traffic(in_sync(view, &report.groups))
     }
 
@@ -229,12 +229,14 @@ impl LocalNode {
     }
 }
 
+fn awaits_upgrade(group: &Group) -> bool {
+    group.condition() == Condition::Standby { awaits_upgrade: true }
+}
+
 fn in_sync(view: &dyn View, groups: &[GroupReport]) -> InSync {
     match groups.iter().filter(|group| group.in_sync).count() {
         0 => InSync::None,
-        count if count == groups.len() && view.groups().iter().any(Group::awaits_upgrade) => {
-            InSync::AwaitingUpgrade
-        }
+        count if count == groups.len() && view.groups().iter().any(awaits_upgrade) => InSync::AwaitingUpgrade,
         count if count == groups.len() && view.obstacle().is_none() => InSync::All,
         _ => InSync::Some,
     }

@@ -9,6 +9,7 @@ use std::{
 
 use paxos::{
     Member, Node, NodeId, SnapshotStore,
+    internal::service::end_watches,
     placement::{self, Home, Placement},
     service::{Origin, Replica},
     storage::Owner,
@@ -158,7 +159,7 @@ impl Starting {
                 clients.inspect(|clients| clients.serve_replica(&replica));
             }
             Draining(state).wait().await;
-            replica.end_watches();
+            end_watches(&replica);
         });
     }
 

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use axum::http::StatusCode;
 use paxos::{
     Group, GroupId, Node, NodeError, ProposeError, ReadError, StateMachine,
+    internal::service::{end_watches, set_time_back_to},
     service::{self, Machine, Origin, Replica, UnavailableCause},
     sessions::Sessions,
 };
@@ -147,7 +148,7 @@ impl<S: SqlService> OpenedDatabase<S> {
 #[async_trait]
 impl<S: SqlService> Opened<SqlReplica<S>> for OpenedDatabase<S> {
     fn set_time_back_to(&mut self, time_ms: u64) {
-        self.machine.set_time_back_to(time_ms);
+        set_time_back_to(&mut self.machine, time_ms);
     }
 
     fn machine(&mut self) -> &mut dyn StateMachine {
@@ -209,7 +210,7 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
     }
 
     fn end_watches(&self) {
-        self.sql.end_watches();
+        end_watches(&self.sql);
     }
 
     fn versions(&self) -> (u32, u32) {

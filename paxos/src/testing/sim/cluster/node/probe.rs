@@ -16,8 +16,8 @@ use bytes::{Buf, Bytes};
 
 use crate::{
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, Digests, FaultKind, MachineError, ParallelReader, QueryError,
-        ReadView, SnapshotSource, StateMachine,
+        ApplyCommand, Chosen, DigestSource, Digests, FaultKind, FileCheck, MachineError, ParallelReader,
+        Persistent, Provenance, QueryError, ReadView, SnapshotSource, StateMachine,
     },
     support::unwind::lock,
     testing::{
@@ -142,6 +142,10 @@ pub(super) struct Probed {
 }
 
 impl Probed {
+    fn database(&mut self) -> &mut dyn Persistent {
+        self.machine.persistent().expect("a machine stays persistent")
+    }
+
     pub(super) fn new(
         world: &mut World<'_>,
         node: NodeId,
@@ -175,8 +179,13 @@ impl StateMachine for Probed {
     crate::forward_state_machine!(
         self.machine,
         except apply, snapshot, restore, try_query, may_block, may_be_slow, query_may_be_slow, reader,
-        freeze_reader, freeze_digest, digest_is_stable
+        freeze_reader, freeze_digest, digest_is_stable, persistent
     );
+
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        self.machine.persistent()?;
+        Some(self)
+    }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         let poison = Slot(self.defects.poison.load(Relaxed));
@@ -249,6 +258,33 @@ impl StateMachine for Probed {
 
     fn digest_is_stable(&self) -> bool {
         self.hints.is_digest_stable
+    }
+}
+
+/// Leaves out `interpreter`: all simulated nodes have the same one, and the oracles know only the clients' commands.
+impl Persistent for Probed {
+    fn provenance(&mut self) -> Option<Provenance> {
+        self.machine.persistent()?.provenance()
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        self.database().set_provenance(provenance)
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        self.database().checkpoint()
+    }
+
+    fn checkpoint_bytes(&mut self) -> u64 {
+        self.database().checkpoint_bytes()
+    }
+
+    fn reopen(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
+        self.database().reopen(upto, from)
+    }
+
+    fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
+        self.database().file_check()
     }
 }
 
