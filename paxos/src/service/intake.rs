@@ -99,10 +99,9 @@ impl Batch<'_> {
         let error = match self.time_ms {
             _ if needed > self.active_version => match self.gate.refuse_version(needed) {
                 error if planted::is(Bug::InvalidCallBlocksBatch) => error,
-                error @ ProposeError::Invalid(_) => return Err(error),
                 // In a new group, all commands wait for the first version.
                 ProposeError::Deferred if self.active_version == 0 => OVERLOADED,
-                error @ ProposeError::Deferred => return Err(error),
+                error @ (ProposeError::Invalid(_) | ProposeError::Deferred) => return Err(error),
                 error => error,
             },
             _ if self.active_version == 0 => return Ok(command.clone()),

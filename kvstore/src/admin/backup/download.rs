@@ -71,13 +71,13 @@ async fn begin(endpoints: &[String], timeout: Duration) -> Result<Begun<'_>> {
 async fn begin_last_resort(endpoints: &[String], timeout: Duration) -> Option<(Header, Client)> {
     let mut reports = Vec::new();
     for endpoint in endpoints {
-        reports.extend(fetch_report(endpoint, None, timeout).await.map(|full| (endpoint, full)));
+        reports.extend(fetch_report(endpoint, None, timeout).await.map(|report| (endpoint, report)));
     }
-    let rescuers = rescuers(reports.iter().map(|(endpoint, full)| (*endpoint, full)), None);
+    let rescuers = rescuers(reports.iter().map(|(endpoint, report)| (*endpoint, report)), None);
     let known = rescuers.first()?;
-    let members = reports.iter().flat_map(|(_, full)| &full.groups).flat_map(|group| &group.members);
-    let others =
-        members.filter(|it| it.alive == Some(true) && reports.iter().all(|(_, full)| full.node_id != it.id));
+    let members = reports.iter().flat_map(|(_, report)| &report.groups).flat_map(|group| &group.members);
+    let others = members
+        .filter(|it| it.alive == Some(true) && reports.iter().all(|(_, report)| report.node_id != it.id));
     let others: BTreeSet<_> =
         others.filter_map(|member| Some(with_host(known, member.resp.as_ref()?))).collect();
     let attempts = others.iter().map(|it| (it, "BEGIN")).chain(rescuers.iter().map(|it| (it, "RESCUE")));

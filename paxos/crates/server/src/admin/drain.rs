@@ -16,7 +16,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 impl Client {
     /// Asks for a status, which a node of an earlier release also understands.
     pub(crate) async fn is_sharded(&self) -> bool {
-        self.ask_all().await.iter().any(|(_, full)| full.as_ref().is_ok_and(|full| full.placement.is_some()))
+        self.ask_all()
+            .await
+            .iter()
+            .any(|(_, report)| report.as_ref().is_ok_and(|report| report.placement.is_some()))
     }
 
     pub(crate) async fn place(&self, change: PlacementChange) -> Result<PlacementReport> {

@@ -404,21 +404,21 @@ mod tests {
     }
 
     /// Returns the alarm's sentence.
-    fn raise(full: &mut Report, kind: AlarmKind) -> String {
+    fn raise(report: &mut Report, kind: AlarmKind) -> String {
         let group = (kind <= AlarmKind::IdempotencyKeys).then_some(0);
         let alarm =
             AlarmReport { kind: kind.name().into(), group, peer: None, text: "it is reworded".into() };
         let sentence = sentences::write(PROGRAM, &alarm);
-        full.alarms.push(sentence.clone());
-        full.alarm_details.get_or_insert_default().push(alarm);
+        report.alarms.push(sentence.clone());
+        report.alarm_details.get_or_insert_default().push(alarm);
         sentence
     }
 
-    fn enter(full: &mut Report, condition: Condition, kind: AlarmKind) {
-        raise(full, kind);
-        full.conditions.insert("0".into(), serde_json::json!(condition));
-        full.groups[0].halted = !condition.is_running() || condition == Condition::Paused;
-        full.groups[0].in_sync = condition.may_be_ready();
+    fn enter(report: &mut Report, condition: Condition, kind: AlarmKind) {
+        raise(report, kind);
+        report.conditions.insert("0".into(), serde_json::json!(condition));
+        report.groups[0].halted = !condition.is_running() || condition == Condition::Paused;
+        report.groups[0].in_sync = condition.may_be_ready();
     }
 
     fn diagnose(all: &[Report]) -> Vec<Diagnosis<'_>> {

@@ -186,8 +186,8 @@ impl Admin {
     /// A handle of the service, which connects to the nodes' peer ports. It uses TLS if the
     /// [certificates](Self::with_tls) include one to present.
     pub async fn connect<S: Service>(&self) -> Result<Handle<S>> {
-        let full = self.any_status().await?;
-        if full.placement.is_some() {
+        let report = self.any_status().await?;
+        if report.placement.is_some() {
             return Err(Failure::usage("the service is sharded; use `Admin::connect_shards`"));
         }
         let advice = match &self.http.certificates {
@@ -196,15 +196,15 @@ impl Admin {
             }
             _ => "",
         };
-        let connected = client::connect(self.dialer(&full).group(GROUP)?).await;
+        let connected = client::connect(self.dialer(&report).group(GROUP)?).await;
         connected.map_err(|error| Failure::error(format!("{advice}{error}")))
     }
 
     /// Like [`connect`](Self::connect), for a [sharded](crate::Server::sharded) service.
     pub async fn connect_shards<S: Service>(&self) -> Result<Shards<S>> {
-        let full = self.any_status().await?;
-        let count = shard_count(&full).ok_or_else(|| Failure::usage("the service is not sharded"))?;
-        self.dialer(&full).shards(count).map(|configs| Shards::new(configs, None))
+        let report = self.any_status().await?;
+        let count = shard_count(&report).ok_or_else(|| Failure::usage("the service is not sharded"))?;
+        self.dialer(&report).shards(count).map(|configs| Shards::new(configs, None))
     }
 
     fn dialer(&self, report: &Report) -> Dialer<'_> {
@@ -275,12 +275,12 @@ impl Admin {
     /// one of the former as it is.
     async fn begin_last_resort(&self, endpoints: &[String], shard: Option<GroupId>) -> Option<Result<Body>> {
         let answers = Client { endpoints: endpoints.to_vec(), ..self.client() }.ask_cluster().await;
-        let reports = answers.iter().filter_map(|(endpoint, full)| Some((endpoint, full.as_ref().ok()?)));
+        let reports = answers.iter().filter_map(|(endpoint, report)| Some((endpoint, report.as_ref().ok()?)));
         let (given, others): (Vec<_>, Vec<_>) =
             reports.partition(|(endpoint, _)| endpoints.contains(endpoint));
         let rescuers = Some(rescuers(given, shard.map(|shard| shard.0))).filter(|it| !it.is_empty())?;
         let ready: Vec<_> =
-            others.into_iter().filter(|(_, full)| full.ready).map(|(it, _)| it.clone()).collect();
+            others.into_iter().filter(|(_, report)| report.ready).map(|(it, _)| it.clone()).collect();
         if !ready.is_empty()
             && let Ok(body) = self.begin_backup("backup", &ready, shard).await
         {

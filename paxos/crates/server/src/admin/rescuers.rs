@@ -13,14 +13,14 @@ pub fn rescuers<'a>(
     reports: impl IntoIterator<Item = (&'a String, &'a Report)>,
     group: Option<u32>,
 ) -> Vec<String> {
-    let rank = |(endpoint, full): (&String, &Report)| {
-        let replicas = || full.groups.iter().filter(|it| group.is_none_or(|group| group == it.group));
+    let rank = |(endpoint, report): (&String, &Report)| {
+        let replicas = || report.groups.iter().filter(|it| group.is_none_or(|group| group == it.group));
         let condition =
-            |it: &GroupReport| Condition::deserialize(full.conditions.get(&it.group.to_string())?).ok();
+            |it: &GroupReport| Condition::deserialize(report.conditions.get(&it.group.to_string())?).ok();
         // A replica that has failed at a poison command can replay its log.
         let refuses = replicas().any(|it| it.halted || condition(it).is_some_and(Condition::allows_rescue));
         // The condition of a node that has lost its files says nothing about its state.
-        let has_alarm = full.alarm_details.iter().flatten().any(|alarm| {
+        let has_alarm = report.alarm_details.iter().flatten().any(|alarm| {
             matches!(alarm.kind(), Some(AlarmKind::Withheld | AlarmKind::StateDamaged))
                 && replicas().any(|it| alarm.group == Some(it.group))
         });
@@ -48,7 +48,7 @@ mod tests {
         ];
         let reports = nodes.map(|(name, condition, applied)| {
             let alarm = serde_json::json!({"kind": AlarmKind::Withheld.name(), "group": 1, "text": ""});
-            let full = serde_json::json!({
+            let report = serde_json::json!({
                 "alarm_details": Vec::from_iter((name == "damaged").then_some(alarm)),
                 "node_id": 1, "cluster_id": "c", "version": "", "storage": "wal", "uptime_seconds": 1,
                 "ready": false, "alarms": [], "conditions": {"1": condition}, "groups": [{
@@ -57,9 +57,9 @@ mod tests {
                     "digest": null, "membership_version": 1, "members": [],
                 }],
             });
-            (name.to_owned(), Report::deserialize(full).unwrap())
+            (name.to_owned(), Report::deserialize(report).unwrap())
         });
-        let order = |group| rescuers(reports.iter().map(|(name, full)| (name, full)), group);
+        let order = |group| rescuers(reports.iter().map(|(name, report)| (name, report)), group);
         assert_eq!(order(None), ["ahead", "behind", "withheld", "damaged"]);
         assert_eq!(order(Some(1)), order(None));
         assert!(order(Some(2)).is_empty());

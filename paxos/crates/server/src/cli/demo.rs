@@ -349,7 +349,7 @@ impl Session {
     /// Whether the first status is worth showing: nodes become ready shortly after the first election.
     async fn has_settled(&self) -> bool {
         let answers = self.client(self.awake()).ask_all().await;
-        answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|full| full.ready))
+        answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|report| report.ready))
             || self.started.elapsed() > STARTUP_TIMEOUT / 2
     }
 

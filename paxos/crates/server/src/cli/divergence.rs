@@ -27,18 +27,18 @@ impl Replicas {
         let mut groups = BTreeMap::new();
         let mut failure = None;
         for ((endpoint, node), (_, answer)) in cluster.each_node().zip(cluster.ask_all().await) {
-            let Ok(full) = answer.map_err(|why| failure = Some(format!("{endpoint}: {why}"))) else {
+            let Ok(report) = answer.map_err(|why| failure = Some(format!("{endpoint}: {why}"))) else {
                 continue;
             };
             // A shard is an error, not an omission, if none of its nodes answers.
-            for placed in full.placement.iter().flat_map(|placement| &placement.groups) {
+            for placed in report.placement.iter().flat_map(|placement| &placement.groups) {
                 groups.entry(placed.group).or_insert(Self(Vec::new()));
             }
-            for replica in &full.groups {
+            for replica in &report.groups {
                 let Self(nodes) = groups.entry(replica.group).or_insert(Self(Vec::new()));
                 let node =
                     Client { group: Some(replica.group), timeout: node.timeout.max(TIMEOUT), ..node.clone() };
-                nodes.insert(if replica.in_sync { 0 } else { nodes.len() }, (NodeId(full.node_id), node));
+                nodes.insert(if replica.in_sync { 0 } else { nodes.len() }, (NodeId(report.node_id), node));
             }
         }
         groups.retain(|group, _| client.group.is_none_or(|wanted| wanted == *group));

@@ -42,7 +42,8 @@ fn error_state(error: &CallFailure) -> &'static str {
 
 /// A line for each group's last handover that any node knows of. Only `wide` shows routine balancing.
 fn handovers(answers: &[Answer], wide: bool) -> impl Iterator<Item = String> {
-    let known = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).flat_map(|full| &full.handovers);
+    let known =
+        answers.iter().filter_map(|(_, report)| report.as_ref().ok()).flat_map(|report| &report.handovers);
     let mut known: Vec<_> = known.collect();
     known.sort_by_key(|it| (it.group, Reverse((it.to.round, it.to.node))));
     known.dedup_by_key(|it| it.group);
@@ -81,11 +82,11 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     let can_rebuild = !is_majority_lost(program, &diagnoses);
     for (endpoint, report) in answers {
         match report {
-            Ok(full) => {
-                nodes.row(node_row(endpoint, full).into_iter().take(node_columns));
-                let diagnosis = Diagnosis::of(full);
+            Ok(report) => {
+                nodes.row(node_row(endpoint, report).into_iter().take(node_columns));
+                let diagnosis = Diagnosis::of(report);
                 let shown =
-                    if can_rebuild { full.clone() } else { without_rebuild_advice(program, &diagnosis) };
+                    if can_rebuild { report.clone() } else { without_rebuild_advice(program, &diagnosis) };
                 notes.extend(problems(&shown));
             }
             Err(error) => {
@@ -100,18 +101,20 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     if reports(answers).next().is_none() {
         return nodes.to_string();
     }
-    let answered: Vec<_> = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).collect();
+    let answered: Vec<_> = answers.iter().filter_map(|(_, report)| report.as_ref().ok()).collect();
     notes.extend(archive_summary(&answered));
-    let current = answered.iter().filter(|full| full.placement.is_some()).max_by_key(|full| full.ready);
+    let current =
+        answered.iter().filter(|report| report.placement.is_some()).max_by_key(|report| report.ready);
     notes.extend(
-        current.and_then(|full| full.placement.as_ref()).map(|it| format!("placement: {}", it.summary())),
+        current.and_then(|report| report.placement.as_ref()).map(|it| format!("placement: {}", it.summary())),
     );
-    let maintenance: BTreeMap<_, _> = answered.iter().flat_map(|full| &full.maintenance).flatten().collect();
+    let maintenance: BTreeMap<_, _> =
+        answered.iter().flat_map(|report| &report.maintenance).flatten().collect();
     notes.extend(
         maintenance.iter().map(|(node, left)| format!("node {node} is in maintenance for {left} s more")),
     );
-    for full in answered {
-        notes.extend(full.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
+    for report in answered {
+        notes.extend(report.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
     }
     notes.extend(handovers(answers, wide).filter(|_| !is_short));
     let notes: String = notes.iter().flat_map(|note| wrap(note, WIDTH)).map(|line| line + "\n").collect();
@@ -223,7 +226,7 @@ fn replicas(reports: &[Diagnosis<'_>], wide: bool) -> Table {
 /// For a sharded cluster, the line that says what the verdict is about.
 fn scope(answers: &[Answer]) -> Option<String> {
     let answered = answers.iter().flat_map(|(_, answer)| answer);
-    let placement = answered.max_by_key(|full| full.ready)?.placement.as_ref()?;
+    let placement = answered.max_by_key(|report| report.ready)?.placement.as_ref()?;
     let up = placement.nodes.iter().filter(|node| node.alive != Some(false)).count();
     let all = placement.nodes.len();
     let groups = placement.group_count;
@@ -271,8 +274,8 @@ fn replica_row(node: &str, group: &GroupReport, condition: Condition) -> [String
 
 /// Whether every group has a leader.
 fn has_leaders(answers: &[Answer]) -> bool {
-    let mut answered = answers.iter().filter_map(|(_, full)| full.as_ref().ok());
-    let Some(placement) = answered.find_map(|full| full.placement.as_ref()) else {
+    let mut answered = answers.iter().filter_map(|(_, report)| report.as_ref().ok());
+    let Some(placement) = answered.find_map(|report| report.placement.as_ref()) else {
         return reports(answers).any(|report| report.groups.iter().all(|group| group.leader.is_some()));
     };
     let led = reports(answers).flat_map(|report| &report.groups).filter(|group| group.leader.is_some());
@@ -315,7 +318,7 @@ pub(super) async fn run(
         let clear = if watch && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         print(format_args!("{clear}{text}"));
         if !watch {
-            let nodes: Vec<_> = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).collect();
+            let nodes: Vec<_> = answers.iter().filter_map(|(_, report)| report.as_ref().ok()).collect();
             let is_available = verdict.health != Health::Down && has_leaders(&answers);
             let exit = match (is_available, has_archive_alarm(&nodes)) {
                 (false, _) => Exit::NoQuorum,

@@ -108,8 +108,8 @@ fn bytes_on_other_disks(path: &Path, device: u64) -> u64 {
 async fn ask_peers(setup: &Setup, cluster: ClusterId, own: &[Group], protocol: &dyn Protocol) -> Vec<Report> {
     let ask = async |(node, address): (NodeId, String)| {
         let (owner, introduction) = probe(setup, &address).await.ok()?;
-        let full = protocol.status(&introduction.clients, PEER_TIMEOUT).await.ok()?;
-        (owner == (Owner { cluster, node }) && full.node_id == node.0).then_some(full)
+        let report = protocol.status(&introduction.clients, PEER_TIMEOUT).await.ok()?;
+        (owner == (Owner { cluster, node }) && report.node_id == node.0).then_some(report)
     };
     join_all(others(own).into_iter().map(ask)).await.into_iter().flatten().collect()
 }
@@ -117,7 +117,7 @@ async fn ask_peers(setup: &Setup, cluster: ClusterId, own: &[Group], protocol: &
 /// Whether the other members say that each group of this node has a majority in sync without it. A node that is
 /// quarantined itself is not ready, so two of them never count on each other.
 fn is_dispensable(setup: &Setup, own: &[Group], peers: &[Report]) -> bool {
-    let ready = peers.iter().filter(|full| full.ready);
+    let ready = peers.iter().filter(|report| report.ready);
     let ready: Vec<_> = ready.map(Diagnosis::of).collect();
     let groups = || ready.iter().flat_map(|report| &report.groups);
     let is_own = |group: &&GroupReport| group.members.iter().any(|member| member.id == setup.config.id);

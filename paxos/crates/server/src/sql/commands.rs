@@ -93,7 +93,7 @@ async fn targets(admin: &Admin) -> Result<Vec<Target>> {
     let client = admin.client();
     let mut targets = Vec::new();
     for (endpoint, (_, answer)) in client.endpoints.iter().zip(client.ask_all().await) {
-        match answer.ok().and_then(|full| Some((full.node_id, full.placement?))) {
+        match answer.ok().and_then(|report| Some((report.node_id, report.placement?))) {
             Some((node, placement)) => {
                 let own = shards(placement)?.into_iter().filter(|shard| shard.voters.contains(&node));
                 targets.extend(own.map(|shard| (endpoint.clone(), Some(GroupId(shard.group)))));
