@@ -493,7 +493,7 @@ impl Group {
     }
 
     /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
-    /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not.
+    /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](super::Obstacle::AheadOfLog), is not.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
         self.0.in_sync(&self.status_without_digest().await, max_lag_slots)
     }

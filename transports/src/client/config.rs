@@ -10,11 +10,11 @@ use paxos::{ClusterId, GroupId, sessions::ClientOptions};
 use tokio::io::DuplexStream;
 
 #[cfg(feature = "tls")]
+use crate::tls::{Credentials, TlsError};
 use crate::{
-    socket::keyring::Keyed,
-    tls::{Credentials, TlsError},
+    socket::keyring::{Keyed, Keyring},
+    tls::MutualTls,
 };
-use crate::{socket::keyring::Keyring, tls::MutualTls};
 
 /// Keeps every message well within the 32-bit length of a frame.
 const MAX_PAYLOAD_BYTES: usize = 1 << 30;

@@ -17,14 +17,11 @@ use tokio::{
 
 use super::{Answer, Introduction, Stream, handshake, warnings::Warnings};
 #[cfg(feature = "tls")]
-use crate::{
-    socket::keyring::Keyed,
-    tls::{Credentials, Requirement, TlsError},
-};
+use crate::tls::{Credentials, Requirement, TlsError};
 use crate::{
     socket::{
         Backoff, connect,
-        keyring::Keyring,
+        keyring::{Keyed, Keyring},
         verdict::{self, HandshakeError},
     },
     tls::MutualTls,
