@@ -530,7 +530,7 @@ async fn an_embedded_node_with_certificates_has_no_plaintext_port_for_peers_or_c
         let directory = tempfile::tempdir().expect("a directory");
         let set = directory.path().join("set");
         certificates(&set);
-        let mut child = std::process::Command::new(std::env::current_exe().expect("the test binary"));
+        let mut child = Command::new(std::env::current_exe().expect("the test binary"));
         let text =
             output_text(&child.args(["--exact", NAME]).env(VARIABLE, set).output().expect("a process"));
         assert!(text.contains("1 passed"), "{text}");
