@@ -18,6 +18,7 @@ mod overload;
 mod plain;
 #[cfg(unix)]
 mod processes;
+mod recorded;
 mod scripts;
 mod simulation;
 mod sql;
