@@ -20,6 +20,9 @@ pub(super) const ARRAY: u8 = 4;
 pub(super) const MAP: u8 = 5;
 pub(super) const SIMPLE: u8 = 7;
 
+/// The header of a positive number that is in the next byte. A smaller number is its own header.
+pub(super) const ONE_BYTE: u8 = 24;
+
 // The first bytes of floats.
 const SINGLE: u8 = 0xfa;
 pub(super) const DOUBLE: u8 = 0xfb;
@@ -103,14 +106,16 @@ fn is_single(value: f64) -> bool {
     f64::from(value as f32).to_bits() == value.to_bits()
 }
 
-/// Encodes [`Sink::numbers`] without a branch, and returns the length.
-fn encode_numbers(numbers: &[u8], to: &mut [u8; 2 * MAX_NUMBERS + 1]) -> usize {
-    numbers.iter().fold(0, |length, &number| {
-        let at = length % (2 * MAX_NUMBERS);
-        to[at] = number.min(24);
-        to[at + 1] = number;
-        length + 1 + usize::from(number >= 24)
-    })
+/// Encodes `numbers` without a branch, and returns the length. `to` must have two bytes for each number, and
+/// be filled with [`ONE_BYTE`], so that skipping a byte writes the header of a large number.
+#[inline(always)]
+fn encode_numbers(numbers: &[u8], to: &mut [u8]) -> usize {
+    let mut headers = 0;
+    for (index, &number) in numbers.iter().enumerate() {
+        headers += usize::from(number >= ONE_BYTE);
+        to[index + headers] = number;
+    }
+    numbers.len() + headers
 }
 
 #[inline(never)]
@@ -182,8 +187,14 @@ impl<W: Write> Sink for Output<W> {
     }
 
     fn numbers(&mut self, numbers: &[u8]) -> io::Result<()> {
-        let mut encoded = [0; _];
-        let length = encode_numbers(numbers, &mut encoded);
+        let mut encoded = [ONE_BYTE; 2 * MAX_NUMBERS];
+        let mut length = 0;
+        // A group of a fixed size is unrolled, and needs only one bounds check.
+        let (groups, rest) = numbers.as_chunks::<8>();
+        for group in groups {
+            length += encode_numbers(group, &mut encoded[length..length + 2 * group.len()]);
+        }
+        length += encode_numbers(rest, &mut encoded[length..]);
         self.0.write_all(&encoded[..length])
     }
 }

@@ -9,7 +9,9 @@ use ciborium_ll::Header;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
 
 use super::{
-    item::{ARRAY, BYTES, DOUBLE, MAP, NEGATIVE, POSITIVE, SIMPLE, TEXT, read_header, split_header},
+    item::{
+        ARRAY, BYTES, DOUBLE, MAP, NEGATIVE, ONE_BYTE, POSITIVE, SIMPLE, TEXT, read_header, split_header,
+    },
     writer::TAG,
 };
 
@@ -119,23 +121,16 @@ impl<'a> Slice<'a> {
         self.require(value)
     }
 
-    /// The items get a copy of the position, which can stay in registers.
     #[inline]
-    fn open(&mut self, major: u8, names: &'static [&'static str]) -> Result<Items<'a>> {
+    fn open(&mut self, major: u8, names: &'static [&'static str]) -> Result<Items<'_, 'a>> {
         let is_indefinite = self.skip(major << 5 | INDEFINITE);
         let left = if is_indefinite { 0 } else { self.argument(major)? };
         let left = self.require(
             usize::try_from(left).ok().filter(|left| *left <= self.rest.len() && self.level < MAX_LEVELS),
         )?;
-        Ok(Items { slice: Self { level: self.level + 1, ..*self }, left, is_indefinite, names })
-    }
-
-    #[inline]
-    fn close<T>(&mut self, items: &Items<'a>, value: Result<T>) -> Result<T> {
-        self.rest = items.slice.rest;
-        self.has_given_up =
-            items.slice.has_given_up || value.is_err() || items.left > 0 || items.is_indefinite;
-        value
+        let slice = Self { level: self.level + 1, ..*self };
+        self.has_given_up = true;
+        Ok(Items { outer: self, slice, left, is_indefinite, names })
     }
 }
 
@@ -152,7 +147,7 @@ impl<'de> de::Deserializer<'de> for &mut Slice<'_> {
     type Error = GaveUp;
 
     forward! {
-        deserialize_u8() deserialize_u16() deserialize_u32() => deserialize_u64;
+        deserialize_u16() deserialize_u32() => deserialize_u64;
         deserialize_i8() deserialize_i16() deserialize_i32() => deserialize_i64;
         deserialize_f32() => deserialize_f64;
         deserialize_identifier() => deserialize_str;
@@ -183,6 +178,16 @@ impl<'de> de::Deserializer<'de> for &mut Slice<'_> {
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let value = self.skip(TRUE);
         if value || self.skip(FALSE) { visitor.visit_bool(value) } else { self.require(None) }
+    }
+
+    /// Leaves the wider forms to the full deserializer, which keeps the loop of a `Vec<u8>` short.
+    #[inline]
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let ([ONE_BYTE, number, rest @ ..] | [number @ ..ONE_BYTE, rest @ ..]) = self.rest else {
+            return self.require(None);
+        };
+        self.rest = rest;
+        visitor.visit_u64((*number).into())
     }
 
     #[inline]
@@ -268,9 +273,8 @@ impl<'de> de::Deserializer<'de> for &mut Slice<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        let mut items = self.open(ARRAY, &[])?;
-        let value = visitor.visit_seq(&mut items);
-        self.close(&items, value)
+        let value = visitor.visit_seq(self.open(ARRAY, &[])?);
+        self.require(value.ok())
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -283,9 +287,8 @@ impl<'de> de::Deserializer<'de> for &mut Slice<'_> {
         names: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        let mut items = self.open(MAP, names)?;
-        let value = visitor.visit_map(&mut items);
-        self.close(&items, value)
+        let value = visitor.visit_map(self.open(MAP, names)?);
+        self.require(value.ok())
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -310,7 +313,12 @@ impl<'de> de::Deserializer<'de> for &mut Slice<'_> {
 }
 
 /// The elements of an array or map.
-struct Items<'a> {
+///
+/// The visitor owns them, so that its loop keeps the position in registers. Behind a reference, the position
+/// would be stored after each element, which doubles the time for a `Vec<u8>`.
+struct Items<'s, 'a> {
+    /// Gets the position back when the items are dropped, and counts as having given up until then.
+    outer: &'s mut Slice<'a>,
     slice: Slice<'a>,
     left: usize,
     /// More follow, up to a break.
@@ -319,7 +327,15 @@ struct Items<'a> {
     names: &'static [&'static str],
 }
 
-impl<'de> de::SeqAccess<'de> for Items<'_> {
+impl Drop for Items<'_, '_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.outer.rest = self.slice.rest;
+        self.outer.has_given_up = self.slice.has_given_up || self.left > 0 || self.is_indefinite;
+    }
+}
+
+impl<'de> de::SeqAccess<'de> for Items<'_, '_> {
     type Error = GaveUp;
 
     #[inline(always)]
@@ -338,7 +354,7 @@ impl<'de> de::SeqAccess<'de> for Items<'_> {
     }
 }
 
-impl<'de> de::MapAccess<'de> for Items<'_> {
+impl<'de> de::MapAccess<'de> for Items<'_, '_> {
     type Error = GaveUp;
 
     #[inline]

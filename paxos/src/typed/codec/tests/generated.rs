@@ -2,7 +2,7 @@
 
 use ciborium::Value;
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
-use serde::Deserializer;
+use serde::de::{Deserializer, SeqAccess, Visitor};
 
 use super::{super::command::read_with_ciborium, *};
 
@@ -132,6 +132,69 @@ fn every_header_is_read_as_ciborium_reads_it() {
         assert_eq!(item::read_header(&mut ours).ok(), ciborium_ll::Decoder::from(&mut theirs).pull().ok());
         assert_eq!(ours, theirs);
     }
+}
+
+#[test]
+fn byte_arrays_of_every_length_are_written_as_ciborium_writes_them() {
+    let patterns: [fn(usize) -> u8; 4] = [|_| 23, |_| 24, |_| 255, |index| index as u8];
+    for pattern in patterns {
+        for length in 0..=2 * item::MAX_NUMBERS + 1 {
+            let bytes: Vec<u8> = (0..length).map(pattern).collect();
+            let mut theirs = Vec::new();
+            ciborium::into_writer(&bytes, &mut theirs).unwrap();
+            assert_eq!(write_command(&bytes).unwrap().0, theirs);
+            assert_eq!(encode(&bytes).unwrap(), theirs);
+            assert_eq!(slice::decode(&theirs, Dialect::Ciborium), Some(bytes));
+        }
+    }
+}
+
+#[test]
+fn every_form_of_an_element_of_a_byte_array_is_read_as_ciborium_reads_it() {
+    // After the right first byte, these are a 5 in every width, a bignum, and a number that is too large.
+    let tails: [&[u8]; 8] =
+        [&[], &[5], &[24], &[0, 5], &[0, 0, 0, 5], &[0, 0, 0, 0, 0, 0, 0, 5], &[0x41, 5], &[1, 0]];
+    let arrays: [(&[u8], &[u8]); 4] =
+        [(&[0x81], &[]), (&[0x83, 24, 24], &[7]), (&[0x9f], &[0xff]), (&[0x9f], &[])];
+    for (start, end) in arrays {
+        for tail in tails {
+            for first in 0..=u8::MAX {
+                assert_decoders_agree::<Vec<u8>>(&[start, &[first], tail, end].concat());
+            }
+        }
+    }
+    assert_eq!(read_command(&[0x83, 24, 5, 25, 0, 6, 0xc2, 0x41, 7]), Ok(vec![5_u8, 6, 7]));
+}
+
+#[test]
+fn the_fast_path_gives_up_if_a_visitor_leaks_or_ignores_its_elements() {
+    struct Unread<const LEAKS: bool>;
+
+    impl<'de, const LEAKS: bool> Visitor<'de> for Unread<LEAKS> {
+        type Value = Self;
+
+        fn expecting(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            to.write_str("an array")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, elements: A) -> Result<Self, A::Error> {
+            if LEAKS {
+                std::mem::forget(elements);
+            }
+            Ok(self)
+        }
+    }
+
+    impl<'de, const LEAKS: bool> Deserialize<'de> for Unread<LEAKS> {
+        fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            from.deserialize_seq(Self)
+        }
+    }
+
+    assert!(slice::decode::<(Unread<false>, u8)>(&[0x82, 0x80, 5], Dialect::Reader).is_some());
+    // The 5 belongs to the inner array, and must not pass for the second field.
+    assert!(slice::decode::<(Unread<false>, u8)>(&[0x82, 0x81, 5], Dialect::Reader).is_none());
+    assert!(slice::decode::<(Unread<true>, u8)>(&[0x82, 0x81, 5], Dialect::Reader).is_none());
 }
 
 #[test]
