@@ -71,7 +71,7 @@ fn a_reply_that_reveals_a_rollback_is_no_vote() {
             it.accepted = Slot(1);
         }),
     );
-    assert!(node.chosen() == 0 && node.sent("rolled_back").is_some());
+    assert!(node.chosen() == 0 && node.has_alarm("RolledBack") && node.sent("evidence").is_some());
     node.hear(2, Extension::AskStored.message(vec![]));
     assert_eq!(node.sent("stored"), None);
 }
@@ -219,7 +219,7 @@ fn a_report_from_before_a_change_is_evidence_only_if_its_sender_was_a_voter() {
         node.hear(3, reply(1, |it| it.life.holds.promised = OWN));
         node.wait(100);
         node.hear(3, reply(2, |it| it.life.incarnation = Incarnation(2)));
-        assert_eq!(node.sent("rolled_back").is_some(), role == types::Role::Voter);
+        assert_eq!(node.has_alarm("RolledBack"), role == types::Role::Voter);
     }
 }
 
