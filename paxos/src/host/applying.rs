@@ -123,6 +123,7 @@ impl Applying {
         }
         if !cx.group.is_visible() {
             withhold_replies(cx, &run);
+            run.tokens.clear();
         }
         if run.is_declared_slow {
             cx.waiting.resume_timeouts(now);
@@ -132,17 +133,18 @@ impl Applying {
         let metrics = &cx.group.metrics;
         metrics.apply_duration.record(took);
         metrics.proposals_applied.add(run.commands.len() as u64);
+        metrics.applied_index.set(run.upto.0);
         let mut committed = 0;
         for ((token, command), reply) in run.tokens.iter().zip(&run.commands).zip(run.replies.drain(..)) {
-            if let Some(waiter) = token.and_then(|token| cx.waiting.remove(token)) {
+            // The host's own commands have no caller.
+            if let Some(token) = token.filter(|token| cx.waiting.caller(*token).is_some()) {
                 committed += 1;
-                cx.io.answer(waiter.caller, Answer::Applied { command, reply, now });
+                cx.answer(token, Answer::Applied { command, reply, now });
             }
         }
         if committed > 0 {
-            metrics.proposals_committed.add(committed);
+            cx.group.metrics.proposals_committed.add(committed);
         }
-        metrics.applied_index.set(run.upto.0);
         cx.machine.steps.recycle(run);
         Ok(now)
     }

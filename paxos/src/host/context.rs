@@ -8,6 +8,7 @@ use super::{
     io::{Answer, Io},
     machine::Machine,
     poison::Guard,
+    proposals::Ended,
     status::Outline,
     waiting::Waiting,
 };
@@ -243,10 +244,13 @@ impl<I: Io> Context<'_, I> {
         self.group.begin_standby(self.machine);
     }
 
-    /// Completes a request, unless it is already complete.
+    /// Completes a request or a command, unless it is already complete.
+    #[inline]
     pub(super) fn answer(&mut self, token: Token, answer: Answer<'_>) {
-        if let Some(waiter) = self.waiting.remove(token) {
-            self.io.answer(waiter.caller, answer);
+        match self.waiting.end(token) {
+            Some(Ended::Part(caller, position)) => self.io.answer_part(caller, position, answer),
+            Some(Ended::Whole(caller)) => self.io.answer(caller, answer),
+            None => {}
         }
     }
 

@@ -362,9 +362,12 @@ impl<C> Host<C> {
             return;
         };
         match request {
-            Request::Propose { command, deadline } => {
-                let token = cx.waiting.add(Waiter::of(caller), deadline);
-                cx.step(Input::Propose { token, command });
+            Request::Propose { commands, deadline } => {
+                let mut token = cx.waiting.add_proposal(caller, commands.all().len(), deadline);
+                commands.for_each(|command| {
+                    cx.step(Input::Propose { token, command });
+                    token.0 += 1;
+                });
             }
             Request::Read { read, query, deadline } => {
                 self.parts.reads.open(cx, caller, read, query, deadline);
@@ -423,7 +426,7 @@ impl<C> Host<C> {
         while let Some(peer) = self.refused.pop_first() {
             cx.step(Input::SendRefused(peer));
         }
-        while let Some(token) = cx.waiting.pop_expired(now) {
+        for token in cx.waiting.take_expired(now) {
             if cx.waiting.read_slot(token).is_some() {
                 parts.reads.expire(cx, token);
             } else {

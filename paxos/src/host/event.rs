@@ -1,6 +1,6 @@
 //! The inputs of a host.
 
-use std::{boxed::Box, string::String, vec::Vec};
+use std::{boxed::Box, slice, string::String, vec::Vec};
 
 use bytes::Bytes;
 
@@ -96,8 +96,9 @@ impl From<Learned> for Event {
 
 /// An input that gets exactly one [`Answer`](super::Answer). It is cancelled at its deadline.
 pub(crate) enum Request {
+    /// Each command but the last to end gets an answer of its own before that; see [`Io::answer_part`](super::Io::answer_part).
     Propose {
-        command: Bytes,
+        commands: Commands,
         deadline: Option<Time>,
     },
     Read {
@@ -117,6 +118,30 @@ pub(crate) enum Request {
     },
     /// Saves a snapshot that includes everything applied so far.
     SaveSnapshot,
+}
+
+/// The commands of a proposal.
+pub(crate) enum Commands {
+    One(Bytes),
+    /// Not empty.
+    Many(Vec<Bytes>),
+}
+
+impl Commands {
+    pub(crate) fn all(&self) -> &[Bytes] {
+        match self {
+            Self::One(command) => slice::from_ref(command),
+            Self::Many(commands) => commands,
+        }
+    }
+
+    #[inline]
+    pub(super) fn for_each(self, mut take: impl FnMut(Bytes)) {
+        match self {
+            Self::One(command) => take(command),
+            Self::Many(commands) => commands.into_iter().for_each(take),
+        }
+    }
 }
 
 impl Request {

@@ -52,7 +52,10 @@ pub(crate) trait Io {
     /// Runs a job outside the cycle. Jobs may finish in any order.
     fn spawn(&mut self, job: Job);
 
-    /// Completes a request.
+    /// Reports the outcome of the command at `position` of a proposal whose other commands have not all ended.
+    fn answer_part(&mut self, caller: &mut Self::Caller, position: usize, answer: Answer<'_>);
+
+    /// Completes a request. For a proposal, this is the outcome of all commands that have none yet.
     fn answer(&mut self, caller: Self::Caller, answer: Answer<'_>);
 
     fn notify(&mut self, notice: Notice);

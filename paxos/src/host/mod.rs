@@ -23,7 +23,7 @@
 //! | the replica's [`Condition`] and its alarms | [`health`] |
 //! | the state machine and its lifecycle | [`machine`] |
 //! | the ordered queue of runs, snapshots, restores and digests | [`steps`] |
-//! | open requests and their deadlines | [`waiting`] |
+//! | open requests and their deadlines | [`waiting`], [`proposals`] |
 //! | requests that are held until the replica serves | [`admission`] |
 //! | where runs are applied; the pause before a poison command | [`applying`], [`poison`] |
 //! | where queries run | [`reads`] |
@@ -70,6 +70,7 @@ mod metadata;
 mod offload;
 mod own_files;
 pub(crate) mod poison;
+mod proposals;
 mod query;
 mod read_queue;
 mod reads;
@@ -89,7 +90,7 @@ pub(crate) use self::{
     context::{Budget, DISPUTE_REFUSAL, FILES_LOST_REFUSAL, STANDBY_REFUSAL, Settings},
     cycle::{Host, Setup},
     end::End,
-    event::{Event, Loaded, Request},
+    event::{Commands, Event, Loaded, Request},
     evidence::EvidenceStore,
     health::{Cause, Health},
     io::{Answer, Caller, Io, Notice},

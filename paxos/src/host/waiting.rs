@@ -8,7 +8,10 @@ use std::{
     vec::Vec,
 };
 
-use super::query::Query;
+use super::{
+    proposals::{Ended, Proposals},
+    query::Query,
+};
 use crate::{
     core::Token,
     types::{Ballot, Slot, Time},
@@ -41,6 +44,8 @@ pub(super) struct OpenRead {
 /// All waiters, by token. Tokens ascend, as the replica requires.
 pub(super) struct Waiting<C> {
     last: u64,
+    proposals: Proposals<C>,
+    /// The other requests.
     waiters: HashMap<Token, Waiter<C>, BuildHasherDefault<TokenHasher>>,
     /// The reads whose slot is known, ordered by slot.
     reads: BTreeSet<(Slot, Token)>,
@@ -107,6 +112,7 @@ impl<C> Default for Waiting<C> {
     fn default() -> Self {
         Self {
             last: 0,
+            proposals: Proposals::new(),
             waiters: HashMap::default(),
             reads: BTreeSet::new(),
             deadlines: Deadlines::default(),
@@ -127,16 +133,31 @@ impl<C> Waiting<C> {
     pub(super) fn add(&mut self, waiter: Waiter<C>, deadline: Option<Time>) -> Token {
         let token = self.next_token();
         self.waiters.insert(token, waiter);
+        self.add_deadline(token, deadline);
+        token
+    }
+
+    /// Returns the first of the consecutive tokens of the proposal's commands, of which there must be at least one.
+    #[inline]
+    pub(super) fn add_proposal(&mut self, caller: C, commands: usize, deadline: Option<Time>) -> Token {
+        let first = Token(self.last + 1);
+        self.last += commands as u64;
+        self.proposals.add(first.0..self.last + 1, caller);
+        self.add_deadline(first, deadline);
+        first
+    }
+
+    #[inline]
+    fn add_deadline(&mut self, token: Token, deadline: Option<Time>) {
         if let Some(deadline) = deadline {
             let deadline = Time::at(deadline.since_origin().saturating_sub(self.paused_for));
             self.deadlines.push((deadline, token));
             self.prune_deadlines();
         }
-        token
     }
 
     pub(super) fn caller(&self, token: Token) -> Option<&C> {
-        self.waiters.get(&token).map(|waiter| &waiter.caller)
+        self.proposals.caller(token).or_else(|| Some(&self.waiters.get(&token)?.caller))
     }
 
     /// `None` unless the token belongs to an open read.
@@ -183,6 +204,16 @@ impl<C> Waiting<C> {
         self.open_read(token)?.slot
     }
 
+    /// Ends a request, or one command of a proposal. `None` if it has already ended.
+    #[inline]
+    pub(super) fn end(&mut self, token: Token) -> Option<Ended<'_, C>> {
+        if self.proposals.caller(token).is_some() {
+            return self.proposals.end(token);
+        }
+        self.remove(token).map(|waiter| Ended::Whole(waiter.caller))
+    }
+
+    /// For any request but a proposal.
     #[inline]
     pub(super) fn remove(&mut self, token: Token) -> Option<Waiter<C>> {
         let waiter = self.waiters.remove(&token)?;
@@ -194,7 +225,7 @@ impl<C> Waiting<C> {
 
     /// All tokens, in arrival order.
     pub(super) fn tokens(&self) -> Vec<Token> {
-        let mut tokens: Vec<_> = self.waiters.keys().copied().collect();
+        let mut tokens: Vec<_> = self.waiters.keys().copied().chain(self.proposals.tokens()).collect();
         tokens.sort_unstable();
         tokens
     }
@@ -221,27 +252,30 @@ impl<C> Waiting<C> {
         }
     }
 
-    /// Returns a waiter whose deadline has passed. Each is returned only once.
-    pub(super) fn pop_expired(&mut self, now: Time) -> Option<Token> {
-        while self.next_deadline().is_some_and(|deadline| deadline <= now) {
-            let token = self.deadlines.pop()?;
-            if self.waiters.contains_key(&token) {
-                return Some(token);
-            }
+    /// Returns the open requests and commands whose deadline has passed. Each is returned only once.
+    pub(super) fn take_expired(&mut self, now: Time) -> Vec<Token> {
+        let mut expired = Vec::new();
+        while self.next_deadline().is_some_and(|deadline| deadline <= now)
+            && let Some(token) = self.deadlines.pop()
+        {
+            expired.extend(self.waiters.contains_key(&token).then_some(token));
+            expired.extend(self.proposals.tokens_with(token));
         }
-        None
+        expired
     }
 
     /// Removes the deadlines of answered requests, in amortized constant time. Requests mostly complete in
     /// deadline order.
     fn prune_deadlines(&mut self) {
-        while self.deadlines.first().is_some_and(|(_, token)| !self.waiters.contains_key(&token)) {
-            self.deadlines.pop();
+        let Self { proposals, waiters, deadlines, .. } = self;
+        let is_open = |token: Token| proposals.caller(token).is_some() || waiters.contains_key(&token);
+        while deadlines.first().is_some_and(|(_, token)| !is_open(token)) {
+            deadlines.pop();
         }
-        let Deadlines { ascending, others } = &mut self.deadlines;
-        if ascending.len() + others.len() > 2 * self.waiters.len() + 1_024 {
-            ascending.retain(|(_, token)| self.waiters.contains_key(token));
-            others.retain(|Reverse((_, token))| self.waiters.contains_key(token));
+        let Deadlines { ascending, others } = deadlines;
+        if ascending.len() + others.len() > 2 * (proposals.count() + waiters.len()) + 1_024 {
+            ascending.retain(|(_, token)| is_open(*token));
+            others.retain(|Reverse((_, token))| is_open(*token));
         }
     }
 }
@@ -250,7 +284,7 @@ impl<C> Waiting<C> {
 mod tests {
     use super::*;
 
-    const fn proposal() -> Waiter<()> {
+    const fn request() -> Waiter<()> {
         Waiter::of(())
     }
 
@@ -261,10 +295,10 @@ mod tests {
     #[test]
     fn tokens_ascend_and_are_never_reused() {
         let mut waiting = Waiting::default();
-        let first = waiting.add(proposal(), None);
+        let first = waiting.add(request(), None);
         assert!(waiting.remove(first).is_some());
         assert!(waiting.remove(first).is_none());
-        let second = waiting.add(proposal(), None);
+        let second = waiting.add(request(), None);
         assert!(second > first);
         assert!(waiting.caller(first).is_none());
         assert_eq!(waiting.tokens(), [second]);
@@ -273,36 +307,46 @@ mod tests {
     #[test]
     fn only_pending_requests_expire() {
         let mut waiting = Waiting::default();
-        let late = waiting.add(proposal(), Some(at(20)));
-        let early = waiting.add(proposal(), Some(at(10)));
-        let answered = waiting.add(proposal(), Some(at(5)));
+        let late = waiting.add(request(), Some(at(20)));
+        let early = waiting.add(request(), Some(at(10)));
+        let answered = waiting.add(request(), Some(at(5)));
         waiting.remove(answered);
-        assert_eq!(waiting.pop_expired(at(10)), Some(early));
-        assert_eq!(waiting.pop_expired(at(10)), None);
+        assert_eq!(waiting.take_expired(at(10)), [early]);
+        assert_eq!(waiting.take_expired(at(10)), []);
         assert_eq!(waiting.next_deadline(), Some(at(20)));
-        assert_eq!(waiting.pop_expired(at(20)), Some(late));
+        assert_eq!(waiting.take_expired(at(20)), [late]);
+    }
+
+    #[test]
+    fn the_open_commands_of_a_proposal_expire_together() {
+        let mut waiting = Waiting::default();
+        assert_eq!(waiting.add_proposal((), 3, Some(at(10))), Token(1));
+        assert_eq!(waiting.add(request(), Some(at(20))), Token(4));
+        waiting.end(Token(1));
+        assert_eq!(waiting.take_expired(at(10)), [Token(2), Token(3)]);
+        assert_eq!(waiting.tokens(), [2, 3, 4].map(Token));
     }
 
     #[test]
     fn a_pause_postpones_the_pending_deadlines_by_a_bounded_time() {
         let mut waiting = Waiting::default();
-        let before = waiting.add(proposal(), Some(at(20)));
+        let before = waiting.add(request(), Some(at(20)));
         waiting.pause_timeouts(at(10));
         assert_eq!(waiting.next_deadline(), Some(at(60_020)));
         waiting.resume_timeouts(at(110));
-        let after = waiting.add(proposal(), Some(at(130)));
-        assert_eq!(waiting.pop_expired(at(119)), None);
-        assert_eq!(waiting.pop_expired(at(120)), Some(before));
+        let after = waiting.add(request(), Some(at(130)));
+        assert_eq!(waiting.take_expired(at(119)), []);
+        assert_eq!(waiting.take_expired(at(120)), [before]);
         assert_eq!(waiting.next_deadline(), Some(at(130)));
         waiting.pause_timeouts(at(125));
-        assert_eq!(waiting.pop_expired(at(60_130)), Some(after));
+        assert_eq!(waiting.take_expired(at(60_130)), [after]);
     }
 
     #[test]
-    fn deadlines_of_answered_proposals_do_not_pile_up() {
+    fn deadlines_of_answered_requests_do_not_pile_up() {
         let mut waiting = Waiting::default();
         for _ in 0..100_000 {
-            let token = waiting.add(proposal(), Some(at(1_000_000)));
+            let token = waiting.add(request(), Some(at(1_000_000)));
             waiting.remove(token);
         }
         assert!(

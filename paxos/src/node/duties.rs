@@ -16,7 +16,7 @@ use super::{
 use crate::{
     core::Append,
     error::{ProposeError, ReadError},
-    host::{Query, Read},
+    host::{Commands, Query, Read},
     types::Slot,
 };
 
@@ -25,7 +25,8 @@ impl Group {
         let (reply, outcome) = oneshot::channel();
         let reply = Reply::One(reply, Trace::default());
         self.0.admissions.commands.resumed(Weight::of(slice::from_ref(&command)));
-        self.0.submit(UserRequest::Propose { command, reply, since: self.0.clock.now(), deadline: None });
+        let commands = Commands::One(command);
+        self.0.submit(UserRequest::Propose { commands, reply, since: self.0.clock.now(), deadline: None });
         outcome.await.unwrap_or(Err(ProposeError::Unknown))
     }
 

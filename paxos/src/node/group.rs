@@ -1,6 +1,7 @@
 //! The group handle: the API for commands, reads and administration.
 
 use std::{
+    boxed::Box,
     fmt, slice,
     string::String,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -18,7 +19,7 @@ use tokio::{
 use super::{
     event::Event,
     liveness::Liveness,
-    request::{Answers, Batch, Caller, Outcome, ReadReply, ReadRequest, Reply, Responder, UserRequest},
+    request::{Answers, Batch, Caller, Outcome, Part, ReadReply, ReadRequest, Reply, Responder, UserRequest},
     shared::Shared,
     trace::Trace,
     worker::Registration,
@@ -27,7 +28,7 @@ use crate::{
     alarm::Alarms,
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{
-        self, Condition, DigestComparison, GroupStatus, InSync, Inspection, Query, Read, Request,
+        self, Commands, Condition, DigestComparison, GroupStatus, InSync, Inspection, Query, Read, Request,
         poison::{Poison, PoisonState},
     },
     metrics::GroupMetrics,
@@ -125,8 +126,15 @@ impl Group {
         let deadline = timeout.map(|timeout| since.plus(timeout));
         let (admitted, refusal) = self.0.admissions.commands.admit(slice::from_ref(&command), timeout);
         match refusal {
-            Some(refusal) => reply.send(Err(self.0.refused(refusal, 1))),
-            None => self.0.submit(UserRequest::Propose { command, reply, since, deadline }),
+            Some(refusal) => reply.send(|_| Err(self.0.refused(refusal, 1))),
+            None => {
+                self.0.submit(UserRequest::Propose {
+                    commands: Commands::One(command),
+                    reply,
+                    since,
+                    deadline,
+                });
+            }
         }
         // The channel closes without an outcome if the group's runtime was dropped.
         (async move { outcome.await.unwrap_or(Err(ProposeError::Unknown)) }, admitted)
@@ -175,14 +183,24 @@ impl Group {
         let (reply, outcomes) = oneshot::channel();
         let since = self.0.clock.now();
         let deadline = timeout.map(|timeout| since.plus(timeout));
-        let batch = Batch::new(count, reply, Trace::of(self.id(), self.node(), &commands));
+        let trace = Trace::of(self.id(), self.node(), &commands);
         let (admitted, refusal) = self.0.admissions.commands.admit(&commands, timeout);
+        commands.truncate(admitted);
+        let mut parts: Vec<_> = commands.iter().map(|command| Part::Open { bytes: command.len() }).collect();
         if let Some(refusal) = refusal {
-            batch.set_from(admitted, Err(self.0.refused(refusal, count - admitted)));
-            commands.truncate(admitted);
+            let error = self.0.refused(refusal, count - admitted);
+            parts.resize_with(count, || Part::Ended(Err(error.clone())));
         }
-        if !commands.is_empty() {
-            self.0.submit(UserRequest::ProposeAll { commands, batch, since, deadline });
+        let reply = Reply::Many(Box::new(Batch { parts, reply, trace }));
+        if commands.is_empty() {
+            reply.send(|_| Err(ProposeError::Unknown));
+        } else {
+            self.0.submit(UserRequest::Propose {
+                commands: Commands::Many(commands),
+                reply,
+                since,
+                deadline,
+            });
         }
         (async move { outcomes.await.unwrap_or_else(|_| vec![Err(ProposeError::Unknown); count]) }, admitted)
     }

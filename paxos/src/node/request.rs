@@ -1,10 +1,6 @@
 //! User requests and their reply channels.
 
-use std::{
-    mem,
-    sync::{Arc, Mutex, PoisonError},
-    vec::Vec,
-};
+use std::{boxed::Box, mem, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -13,9 +9,8 @@ use tracing::Span;
 use super::{admission::Weight, trace::Trace};
 use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
-    host::{self, Query, Read},
+    host::{self, Commands, Query, Read},
     snapshot::SnapshotError,
-    support::unwind::lock,
     types::{Membership, NodeId, Slot, Time},
 };
 
@@ -29,15 +24,14 @@ pub struct Answers {
 }
 
 pub(super) enum UserRequest {
-    Propose { command: Bytes, reply: Reply, since: Time, deadline: Option<Time> },
-    ProposeAll { commands: Vec<Bytes>, batch: Arc<Batch>, since: Time, deadline: Option<Time> },
+    Propose { commands: Commands, reply: Reply, since: Time, deadline: Option<Time> },
     Read(ReadRequest),
 }
 
 impl UserRequest {
     pub(super) const fn since(&self) -> Time {
         match self {
-            Self::Propose { since, .. } | Self::ProposeAll { since, .. } => *since,
+            Self::Propose { since, .. } => *since,
             Self::Read(request) => request.since,
         }
     }
@@ -50,8 +44,7 @@ impl UserRequest {
     /// The number of commands or queries in the request.
     pub(super) fn count(&self) -> usize {
         match self {
-            Self::Propose { .. } => 1,
-            Self::ProposeAll { commands, .. } => commands.len(),
+            Self::Propose { commands, .. } => commands.all().len(),
             Self::Read(request) => request.query.all().len(),
         }
     }
@@ -59,56 +52,52 @@ impl UserRequest {
 
 pub(super) type Outcome = Result<Bytes, ProposeError>;
 
-/// Receives the outcome of one proposal. Dropping it reports `Unknown` to the caller.
+/// Receives the outcomes of a proposal. Dropping it reports `Unknown` to the caller.
 pub(super) enum Reply {
     One(oneshot::Sender<Outcome>, Trace),
-    Batch { batch: Arc<Batch>, position: usize },
+    Many(Box<Batch>),
+}
+
+pub(super) struct Batch {
+    pub(super) parts: Vec<Part>,
+    pub(super) reply: oneshot::Sender<Vec<Outcome>>,
+    pub(super) trace: Trace,
+}
+
+/// One command of a batch.
+pub(super) enum Part {
+    Open { bytes: usize },
+    Ended(Outcome),
 }
 
 impl Reply {
     fn trace(&self) -> &Trace {
         match self {
             Self::One(_, trace) => trace,
-            Self::Batch { batch, .. } => &batch.trace,
+            Self::Many(batch) => &batch.trace,
         }
     }
 
-    pub(super) fn send(self, outcome: Outcome) {
+    /// How many commands have a reply so far.
+    #[inline]
+    pub(super) fn applied(&self) -> usize {
+        let Self::Many(batch) = self else { return 0 };
+        batch.parts.iter().filter(|part| matches!(part, Part::Ended(Ok(_)))).count()
+    }
+
+    /// Answers the caller, who may have stopped waiting. `rest` has the outcome of each command that is still open, by its
+    /// size, which is `None` if it is the only one.
+    #[inline]
+    pub(super) fn send(self, mut rest: impl FnMut(Option<usize>) -> Outcome) {
         match self {
-            // The caller may have stopped waiting.
-            Self::One(reply, _) => drop(reply.send(outcome)),
-            Self::Batch { batch, position } => lock(&batch.outcomes)[position] = outcome,
-        }
-    }
-}
-
-/// Collects the outcomes of a batch of proposals, and sends them when the last reference is dropped.
-pub(super) struct Batch {
-    outcomes: Mutex<Vec<Outcome>>,
-    reply: Option<oneshot::Sender<Vec<Outcome>>>,
-    trace: Trace,
-}
-
-impl Batch {
-    pub(super) fn new(commands: usize, reply: oneshot::Sender<Vec<Outcome>>, trace: Trace) -> Arc<Self> {
-        Arc::new(Self {
-            outcomes: Mutex::new(std::vec![Err(ProposeError::Unknown); commands]),
-            reply: Some(reply),
-            trace,
-        })
-    }
-
-    /// Sets the outcome of all commands from `position` on.
-    pub(super) fn set_from(&self, position: usize, outcome: Outcome) {
-        lock(&self.outcomes)[position..].fill(outcome);
-    }
-}
-
-impl Drop for Batch {
-    fn drop(&mut self) {
-        let outcomes = mem::take(self.outcomes.get_mut().unwrap_or_else(PoisonError::into_inner));
-        if let Some(reply) = self.reply.take() {
-            let _ = reply.send(outcomes);
+            Self::One(reply, _) => drop(reply.send(rest(None))),
+            Self::Many(batch) => {
+                let outcome = |part| match part {
+                    Part::Open { bytes } => rest(Some(bytes)),
+                    Part::Ended(outcome) => outcome,
+                };
+                drop(batch.reply.send(batch.parts.into_iter().map(outcome).collect()));
+            }
         }
     }
 }
@@ -156,7 +145,7 @@ pub(super) struct ReadRequest {
 
 /// Whoever waits for a request that the host has taken.
 pub(super) enum Caller {
-    Proposal { reply: Reply, since: Time, bytes: usize },
+    Proposal { reply: Reply, since: Time, weight: Weight },
     Read(Reader),
     Change(Responder<Result<Membership, ChangeError>>),
     Transfer(Responder<Result<NodeId, TransferError>>),
@@ -208,21 +197,5 @@ impl<T> Responder<T> {
         drop(self.permit);
         // The caller may have stopped waiting.
         let _ = self.answer.send(answer);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_dropped_reply_reports_an_unknown_outcome() {
-        let (reply, mut outcomes) = oneshot::channel();
-        let batch = Batch::new(2, reply, Trace::default());
-        Reply::Batch { batch: batch.clone(), position: 1 }.send(Ok(Bytes::from_static(b"done")));
-        assert!(outcomes.try_recv().is_err(), "one command of the batch is still pending");
-        drop(Reply::Batch { batch, position: 0 });
-        let expected = std::vec![Err(ProposeError::Unknown), Ok(Bytes::from_static(b"done"))];
-        assert_eq!(outcomes.try_recv(), Ok(expected));
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     boxed::Box,
     collections::BTreeMap,
-    mem, slice,
+    mem,
     string::String,
     sync::{
         Arc, Mutex, OnceLock, PoisonError, RwLock,
@@ -177,13 +177,9 @@ impl Shared {
     fn refuse(&self, request: UserRequest, why: Reason) {
         self.metrics.rejected.stopped.add(request.count() as u64);
         match request {
-            UserRequest::Propose { command, reply, .. } => {
-                self.admissions.commands.ended(Weight::of(slice::from_ref(&command)));
-                reply.send(Err(ProposeError::Stopped(why)));
-            }
-            UserRequest::ProposeAll { commands, batch, .. } => {
-                self.admissions.commands.ended(Weight::of(&commands));
-                batch.set_from(0, Err(ProposeError::Stopped(why)));
+            UserRequest::Propose { commands, reply, .. } => {
+                self.admissions.commands.ended(Weight::of(commands.all()));
+                reply.send(|_| Err(ProposeError::Stopped(why.clone())));
             }
             UserRequest::Read(read) => {
                 self.admissions.reads.ended(Weight::of(read.query.all()));

@@ -1,6 +1,6 @@
 //! Delivers a host's answers, and measures the requests for the metrics and for admission control.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use crate::{
     cause::{Code, Reason},
@@ -8,9 +8,9 @@ use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{Answer, Failure, Read},
     node::{
-        admission::{Admission, Limiter, Weight},
+        admission::{Admission, Limiter},
         config::Config,
-        request::{Caller, Reader, Reply},
+        request::{Caller, Part, Reader, Reply},
         shared::Shared,
         slow::SlowLog,
     },
@@ -94,21 +94,43 @@ impl Callers {
     }
 
     #[inline]
+    pub(super) fn answer_part(
+        &self,
+        shared: &Shared,
+        caller: &mut Caller,
+        position: usize,
+        answer: Answer<'_>,
+    ) {
+        if let Caller::Proposal { reply: Reply::Many(batch), .. } = caller
+            && let Some(part) = batch.parts.get_mut(position)
+            && let Part::Open { bytes } = *part
+        {
+            *part = Part::Ended(match answer {
+                Answer::Applied { reply, .. } => Ok(reply),
+                failure => Err(self.error_of(shared, bytes, &failure)),
+            });
+        }
+    }
+
+    #[inline]
     pub(super) fn answer(&mut self, shared: &Shared, caller: Caller, answer: Answer<'_>) {
         match caller {
-            Caller::Proposal { reply, since, bytes } => {
-                shared.admissions.commands.ended(Weight { count: 1, bytes });
-                let Answer::Applied { command, reply: result, now } = answer else {
-                    return self.fail_proposal(shared, reply, bytes, answer);
+            Caller::Proposal { reply, since, weight } => {
+                shared.admissions.commands.ended(weight);
+                let earlier = reply.applied();
+                let Answer::Applied { command, reply: mut result, now } = answer else {
+                    if earlier > 0 {
+                        self.note_applied(shared, earlier, since, shared.clock.now());
+                    }
+                    return reply
+                        .send(|bytes| Err(self.error_of(shared, bytes.unwrap_or(weight.bytes), &answer)));
                 };
-                let took = now.since(since);
-                shared.metrics.commit_duration.record(took);
-                self.commands.add(1, took, now);
+                let took = self.note_applied(shared, earlier + 1, since, now);
                 if let Some(suppressed) = self.slow_proposals.note(took, now) {
                     let millis = took.as_millis() as u64;
                     log!(warn, shared, proposal = ?command.id, millis, suppressed, "slow proposal");
                 }
-                reply.send(Ok(result));
+                reply.send(|_| Ok(mem::take(&mut result)));
             }
             Caller::Read(reader) => self.answer_read(shared, reader, answer),
             Caller::Change(reply) => reply.answer(match answer {
@@ -127,9 +149,19 @@ impl Callers {
         }
     }
 
+    /// Returns how long the commands have taken.
+    #[inline]
+    fn note_applied(&mut self, shared: &Shared, count: usize, since: Time, now: Time) -> Duration {
+        let took = now.since(since);
+        shared.metrics.commit_duration.record_times(took, count as u64);
+        self.commands.add(count, took, now);
+        took
+    }
+
+    /// Counts a command of this size that has failed.
     #[cold]
-    fn fail_proposal(&self, shared: &Shared, reply: Reply, bytes: usize, answer: Answer<'_>) {
-        let error = match answer {
+    fn error_of(&self, shared: &Shared, bytes: usize, answer: &Answer<'_>) -> ProposeError {
+        let error = match *answer {
             Answer::Rejected(Rejection::NotLeader { leader }) => ProposeError::NotLeader { leader },
             Answer::Rejected(Rejection::Overloaded) => {
                 ProposeError::Overloaded { retry_after: shared.admissions.commands.retry_after() }
@@ -139,8 +171,8 @@ impl Callers {
             }
             Answer::Rejected(Rejection::Expired) => ProposeError::Expired,
             Answer::Rejected(Rejection::Leaving) => ProposeError::Leaving,
-            Answer::Stopped(why) => ProposeError::Stopped(why.into()),
-            Answer::Refused(cause, why) => ProposeError::Stopped(Reason::unavailable(cause, why)),
+            Answer::Stopped(ref why) => ProposeError::Stopped(why.clone().into()),
+            Answer::Refused(cause, ref why) => ProposeError::Stopped(Reason::unavailable(cause, why.clone())),
             Answer::Skipped => ProposeError::Skipped,
             _ => {
                 shared.metrics.proposals_failed.increment();
@@ -150,7 +182,7 @@ impl Callers {
         if let Some(counter) = shared.metrics.rejected.of_proposal(&error) {
             counter.increment();
         }
-        reply.send(Err(error));
+        error
     }
 
     fn answer_read(&mut self, shared: &Shared, reader: Reader, answer: Answer<'_>) {

@@ -206,6 +206,11 @@ impl Io for Effects<'_> {
     }
 
     #[inline]
+    fn answer_part(&mut self, caller: &mut Caller, position: usize, answer: Answer<'_>) {
+        self.executor.callers.answer_part(&self.executor.shared, caller, position, answer);
+    }
+
+    #[inline]
     fn answer(&mut self, caller: Caller, answer: Answer<'_>) {
         let Executor { environment, shared, callers, .. } = self.executor;
         if matches!(&answer, Answer::Read { query, .. } if !query.is_inspection()) {

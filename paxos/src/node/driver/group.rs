@@ -16,7 +16,7 @@ use crate::{
         admission::Weight,
         environment::Environment,
         event::Event,
-        request::{Caller, ReadRequest, Reader, Reply, UserRequest},
+        request::{Caller, ReadRequest, Reader, UserRequest},
         shared::Shared,
     },
     support::unwind::lock,
@@ -78,16 +78,10 @@ impl Driver {
         let since = request.since();
         self.executor.shared.metrics.queue_delay.record(now.since(since));
         let io = &mut self.executor.during(iteration);
-        let mut propose = |command: Bytes, reply, deadline| {
-            let caller = Caller::Proposal { reply, since, bytes: command.len() };
-            self.host.request(now, io, caller, Request::Propose { command, deadline });
-        };
         match request {
-            UserRequest::Propose { command, reply, deadline, .. } => propose(command, reply, deadline),
-            UserRequest::ProposeAll { commands, batch, deadline, .. } => {
-                for (position, command) in commands.into_iter().enumerate() {
-                    propose(command, Reply::Batch { batch: batch.clone(), position }, deadline);
-                }
+            UserRequest::Propose { commands, reply, deadline, .. } => {
+                let caller = Caller::Proposal { reply, since, weight: Weight::of(commands.all()) };
+                self.host.request(now, io, caller, Request::Propose { commands, deadline });
             }
             UserRequest::Read(ReadRequest { read, query, reply, deadline, .. }) => {
                 let caller = Caller::Read(Reader { reply, since, read, weight: Weight::of(query.all()) });

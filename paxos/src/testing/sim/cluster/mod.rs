@@ -246,7 +246,7 @@ impl<'w> Cluster<'w> {
         let world = &mut self.world;
         let asked = match &request {
             Request::Write(command) => host::Request::Propose {
-                command: command.clone(),
+                commands: host::Commands::One(command.clone()),
                 deadline: (timeout < NO_TIMEOUT).then_some(deadline),
             },
             Request::Read => {

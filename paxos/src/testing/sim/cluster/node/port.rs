@@ -1,7 +1,7 @@
 //! The simulated side of a host: takes its outputs to the network, the disk, the jobs and the oracles.
 
 use core::time::Duration;
-use std::{collections::VecDeque, vec::Vec};
+use std::{collections::VecDeque, format, vec::Vec};
 
 use super::{
     event_loop::{Content, Context},
@@ -12,7 +12,12 @@ use super::{
 use crate::{
     core::{Input, Message, Output, PersistId},
     host::{Answer, AnyMachine, Event, Io, Job, Notice, Run},
-    testing::sim::{coverage::Event as Sometimes, faults::MS, oracle::Check, timers::Timers},
+    testing::sim::{
+        coverage::Event as Sometimes,
+        faults::MS,
+        oracle::{Check, Violation},
+        timers::Timers,
+    },
     types::{Identity, NodeId, Slot, Time, WriteOp},
     wire::{Envelope, Outgoing, audit::AuditMessage},
 };
@@ -92,7 +97,7 @@ impl Io for Port<'_, '_, '_> {
 
     fn send_audit(&mut self, to: &[NodeId], message: AuditMessage) {
         self.check(|cx, _| {
-            cx.trace(|| std::format!("  -> {to:?} {message:?}"));
+            cx.trace(|| format!("  -> {to:?} {message:?}"));
             cx.event_loop.send(
                 to,
                 Content::Other,
@@ -122,6 +127,11 @@ impl Io for Port<'_, '_, '_> {
 
     fn spawn(&mut self, job: Job) {
         self.check(|cx, outputs| outputs.jobs.spawn(cx, &outputs.monitor.status, job));
+    }
+
+    fn answer_part(&mut self, caller: &mut Caller, _: usize, _: Answer<'_>) {
+        let detail = format!("{:?} has one command, but gets an answer for a part", caller.token);
+        self.check(|_, _| Err(Violation::new("host", detail)));
     }
 
     fn answer(&mut self, caller: Caller, answer: Answer<'_>) {
