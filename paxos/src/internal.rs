@@ -7,7 +7,7 @@ pub use bytes::Bytes;
 pub use crate::{
     node::ext::{GroupExt, NodeExt, distort_monotonic_clock},
     sessions::batcher::{Batcher, Link, Outcomes},
-    typed::{group::TypedGroup, service::apply_with_timer},
+    typed::group::TypedGroup,
 };
 #[cfg(feature = "std")]
 pub use crate::{
@@ -39,12 +39,18 @@ pub mod digests {
 pub mod service {
     pub use crate::service::{
         endpoint::poll,
-        format::{raise, stamp, time_of},
+        executor::Executor,
+        format::{Timer, raise, stamp, time_of},
         handle::endpoint,
         idempotency::KeptReplies,
         leader_history::LeaderHistory,
-        machine::set_time_back_to,
+        machine::{MachineExt, set_time_back_to},
         replica::{end_watches, link, query_encoded, timer},
+    };
+    pub use crate::state_machine::replies::Replies;
+    pub use crate::typed::{
+        call::{Call, apply_as_calls},
+        service::execute_call,
     };
 }
 

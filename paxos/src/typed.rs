@@ -68,6 +68,7 @@
 //! [`Replica`](crate::service::Replica) prevents this if the service declares its [`VERSION`](Service::VERSION);
 //! `paxos/book/library/service.md` shows how.
 
+pub(crate) mod call;
 mod codec;
 pub(crate) mod context;
 pub(crate) mod fingerprint;
@@ -81,19 +82,19 @@ pub(crate) mod topics;
 use std::{
     boxed::Box,
     convert::Infallible,
-    format,
-    io::{self, Write},
+    format, io,
     string::{String, ToString},
     sync::OnceLock,
     time::SystemTime,
     vec::Vec,
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::{
-    codec::{Buffer, Fault, SHALLOW, read_command, write_command},
+    call::Call,
+    codec::{Appender, SHALLOW, read_command, write_command},
     frozen::Clones,
     profile::{Profile, has_own_digest},
 };
@@ -106,7 +107,10 @@ pub(crate) use self::{
     service::IF_DUE,
 };
 use crate::{
-    state_machine::{Chosen, Contents, DigestSource, MachineError, QueryError, SnapshotSource, StateMachine},
+    state_machine::{
+        Chosen, Contents, DigestSource, MachineError, QueryError, SnapshotSource, StateMachine,
+        replies::Replies,
+    },
     types::Slot,
 };
 
@@ -261,6 +265,24 @@ impl<M: TypedStateMachine> Typed<M> {
     pub const fn state(&self) -> &M {
         &self.state
     }
+
+    pub(crate) fn execute(
+        &mut self,
+        upto: Slot,
+        calls: &[Call<'_>],
+        replies: &mut Replies,
+    ) -> Result<(), MachineError> {
+        if !calls.is_empty() {
+            self.before_change();
+        }
+        for call in calls {
+            let timer = |state: &mut M| Ok(state.timer());
+            let execute = |state: &mut M, command| Ok(state.apply(command));
+            service::execute_call(&self.dispatcher, &mut self.state, call, replies, timer, execute)?;
+        }
+        self.applied = upto;
+        Ok(())
+    }
 }
 
 /// Whether a typed service has not decoded a command, or has replied with an `Err`.
@@ -305,17 +327,23 @@ enum Outcome<R> {
 
 impl<R: Serialize> Outcome<R> {
     fn encode(&self) -> Bytes {
-        let mut buffer = Buffer::with_capacity(0);
-        let written = match self {
-            Self::Ok(reply) => buffer
-                .write_all(OK)
-                .map_err(Fault::from)
-                .and_then(|()| codec::write(reply, &mut buffer, SHALLOW - 1)),
-            _ => codec::write(self, &mut buffer, SHALLOW),
+        let mut bytes = BytesMut::with_capacity(64);
+        self.append_to(&mut bytes);
+        bytes.freeze()
+    }
+
+    #[inline]
+    fn append_to(&self, bytes: &mut BytesMut) {
+        let start = bytes.len();
+        let written = if let Self::Ok(reply) = self {
+            bytes.extend_from_slice(OK);
+            codec::write(reply, Appender(bytes), SHALLOW - 1)
+        } else {
+            codec::write(self, Appender(bytes), SHALLOW)
         };
-        match written {
-            Ok(()) => buffer.into_bytes(),
-            Err(why) => codec::encode(&Outcome::<()>::Lost(why.to_string())).unwrap_or_default().into(),
+        if let Err(why) = written {
+            bytes.truncate(start);
+            bytes.extend(codec::encode(&Outcome::<()>::Lost(why.to_string())).unwrap_or_default());
         }
     }
 }
@@ -330,21 +358,7 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        if !chosen.commands.is_empty() {
-            self.before_change();
-        }
-        for command in chosen.commands {
-            let execute = |state: &mut M, command| Ok(state.apply(command));
-            replies.push(service::apply_with_timer(
-                &self.dispatcher,
-                &mut self.state,
-                command,
-                |state| Ok(state.timer()),
-                execute,
-            )?);
-        }
-        self.applied = chosen.upto;
-        Ok(())
+        call::apply_as_calls(chosen, replies, |calls, replies| self.execute(chosen.upto, calls, replies))
     }
 
     fn query(&self, query: Bytes) -> Bytes {

@@ -11,10 +11,13 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, ProposalId,
-    Provenance, QueryError, ReadView, Scrub, Slot, SnapshotSource, StateMachine,
+    Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, ProposalId, Provenance,
+    QueryError, ReadView, Scrub, Slot, SnapshotSource, StateMachine,
     comparison::{Contents, Digests},
-    internal::{apply_with_timer, digests::with_rows, service::KeptReplies},
+    internal::{
+        digests::with_rows,
+        service::{Call, Executor, KeptReplies, Replies, Timer, apply_as_calls, execute_call},
+    },
     typed::{Dispatcher, Service},
 };
 
@@ -70,9 +73,26 @@ impl<S: KvService> Service for KvMachine<S> {
     fn next_timer(&self) -> Result<Option<(SystemTime, S::Command)>, QueryError> {
         Ok(View::of(&self.store.shared)?.run(S::timer)?)
     }
+}
 
-    fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {
-        let key = record::reply_key(command.slot, command.id);
+impl<S: KvService> Executor for KvMachine<S> {
+    fn execute(&mut self, upto: Slot, calls: &[Call<'_>], replies: &mut Replies) -> Result<(), MachineError> {
+        for calls in calls.chunk_by(|one, next| one.logged.slot == next.logged.slot) {
+            // A chunk is not empty.
+            self.apply_slot(calls[0].logged.slot, calls, replies)?;
+        }
+        if self.applied() < upto {
+            self.store.write(Layer::new(), Header { applied: upto, ..self.store.header });
+        }
+        Ok(())
+    }
+
+    fn timer(&self) -> Result<Option<Timer>, QueryError> {
+        Timer::of(self)
+    }
+
+    fn kept_reply(&self, call: &Call<'_>) -> Option<Bytes> {
+        let key = record::reply_key(call.logged.slot, call.logged.id);
         let stored = View::of(&self.store.shared).ok()?.read(&key).ok()??;
         Some(stored.slice_ref(record::unseal(&key, &stored).ok()?))
     }
@@ -99,9 +119,16 @@ impl<S: KvService> KvMachine<S> {
     }
 
     /// Repeats the slot while the engine fails for a reason that may pass, until the node stops.
-    fn apply_slot(&mut self, slot: Slot, commands: &[ApplyCommand]) -> Result<Vec<Bytes>, MachineError> {
+    fn apply_slot(
+        &mut self,
+        slot: Slot,
+        calls: &[Call<'_>],
+        replies: &mut Replies,
+    ) -> Result<(), MachineError> {
+        let earlier = replies.count();
         loop {
-            match self.attempt(slot, commands) {
+            replies.truncate(earlier);
+            match self.attempt(slot, calls, replies) {
                 Err(fault)
                     if matches!(fault.kind, Kind::Temporary | Kind::Revoked)
                         && Arc::strong_count(&self.reader) > 1 =>
@@ -118,38 +145,29 @@ impl<S: KvService> KvMachine<S> {
     fn attempt(
         &mut self,
         slot: Slot,
-        commands: &[ApplyCommand],
-    ) -> Result<Result<Vec<Bytes>, MachineError>, Fault> {
+        calls: &[Call<'_>],
+        replies: &mut Replies,
+    ) -> Result<Result<(), MachineError>, Fault> {
         let mut transaction = Transaction::begin(&self.store)?;
-        let mut replies = Vec::with_capacity(commands.len());
-        for command in commands {
+        for call in calls {
             let mut failure = None;
             // Only the simulator sends the timer entries of release 0.2.4.
             let timer = |it: &mut Transaction| Ok(S::timer(it)?);
-            let reply = apply_with_timer(
-                &Dispatcher::<Self>::new(),
-                &mut transaction,
-                command,
-                timer,
-                |it, command| {
-                    Ok(it
-                        .run(|it| S::apply(it, command))
-                        .inspect_err(|fault| failure = Some(fault.clone()))?)
-                },
-            );
-            let reply = match reply {
-                Ok(reply) => reply,
-                Err(error) => return failure.map_or(Ok(Err(error)), Err),
+            let execute = |it: &mut Transaction, command| {
+                Ok(it.run(|it| S::apply(it, command)).inspect_err(|fault| failure = Some(fault.clone()))?)
             };
-            if self.engine.is_durable && KeptReplies::is_wanted(command) {
-                transaction.keep_reply(command, &reply);
+            let dispatcher = Dispatcher::<Self>::new();
+            if let Err(error) = execute_call(&dispatcher, &mut transaction, call, replies, timer, execute) {
+                return failure.map_or(Ok(Err(error)), Err);
             }
-            replies.push(reply);
+            if self.engine.is_durable && call.keeps_reply {
+                transaction.keep_reply(call.logged, replies.last());
+            }
         }
         transaction.forget_replies(&self.replies)?;
         transaction.commit(&mut self.store, slot);
         self.replies.note_forgotten();
-        Ok(Ok(replies))
+        Ok(Ok(()))
     }
 
     fn digests(&self) -> Digests {
@@ -184,14 +202,7 @@ impl<S: KvService> StateMachine for KvMachine<S> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        for commands in chosen.commands.chunk_by(|one, next| one.slot == next.slot) {
-            // A chunk is not empty.
-            replies.extend(self.apply_slot(commands[0].slot, commands)?);
-        }
-        if self.applied() < chosen.upto {
-            self.store.write(Layer::new(), Header { applied: chosen.upto, ..self.store.header });
-        }
-        Ok(())
+        apply_as_calls(chosen, replies, |calls, replies| self.execute(chosen.upto, calls, replies))
     }
 
     fn query(&self, query: Bytes) -> Bytes {

@@ -2,7 +2,10 @@
 
 use std::{io, path::Path};
 
-use paxos::{Provenance, Slot, plugins::Plugins, service::Machine, sessions::Sessions};
+use paxos::{
+    Provenance, Slot, internal::service::MachineExt as _, plugins::Plugins, service::Machine,
+    sessions::Limits,
+};
 
 use super::{
     engine::EnginePlugin,
@@ -38,7 +41,7 @@ pub fn open<S: KvService>(
     engine: &'static EnginePlugin,
 ) -> io::Result<Machine<KvMachine<S>>> {
     let selection = Selection { plugins: Plugins::default(), engine: Some(engine), has_peers: false };
-    Ok(Sessions::new(selection.open(directory.as_ref())?).into())
+    Ok(Machine::with_executor(selection.open(directory.as_ref())?, Limits::default()))
 }
 
 /// How a server opens its state.

@@ -9,7 +9,11 @@ use std::{
 };
 
 use futures_executor::block_on;
-use paxos::{Group, Slot, internal::directory::Lock, sessions::Sessions};
+use paxos::{
+    Group, Slot,
+    internal::{directory::Lock, service::MachineExt as _},
+    service::Machine,
+};
 use sqlx::{SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
@@ -28,7 +32,7 @@ use super::{
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Opens this node's copy of the database, or creates an empty one. Returns the machine for
-/// [`add_group`](paxos::Node::add_group) or [`join_group`](paxos::Node::join_group), and a handle.
+/// [`Replica::start`](paxos::service::Replica::start), and a handle.
 ///
 /// # Errors
 ///
@@ -37,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub fn open<S: SqlService>(
     path: impl AsRef<Path>,
     options: Options,
-) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
+) -> io::Result<(Machine<SqlMachine<S>>, Database<S>)> {
     let (path, lock) = claim(path.as_ref())?;
     open_with(&path, lock, options, Unreplicated::Reject).map_err(|error| with_path(&path, error))
 }
@@ -46,7 +50,7 @@ pub fn open<S: SqlService>(
 pub fn open_replaceable<S: SqlService>(
     path: &Path,
     options: Options,
-) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
+) -> io::Result<(Machine<SqlMachine<S>>, Database<S>)> {
     let (path, lock) = claim(path)?;
     match open_with(&path, lock, options.clone(), Unreplicated::Reject) {
         Err(error) if is_unreadable(&error) => {
@@ -81,7 +85,7 @@ fn is_unreadable(error: &sqlx::Error) -> bool {
 pub fn import<S: SqlService>(
     path: impl AsRef<Path>,
     options: Options,
-) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
+) -> io::Result<(Machine<SqlMachine<S>>, Database<S>)> {
     let path = path.as_ref();
     path.metadata().map_err(|error| with_path(path, sqlx::Error::Io(error)))?;
     let (path, lock) = claim(path)?;
@@ -100,7 +104,7 @@ pub fn import_from<S: SqlService>(
     source: impl AsRef<Path>,
     path: impl AsRef<Path>,
     options: Options,
-) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
+) -> io::Result<(Machine<SqlMachine<S>>, Database<S>)> {
     let source = source.as_ref();
     let (path, lock) = claim(path.as_ref())?;
     if path.try_exists()? {
@@ -146,11 +150,11 @@ fn open_with<S: SqlService>(
     lock: Lock,
     options: Options,
     unreplicated: Unreplicated,
-) -> sqlx::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
+) -> sqlx::Result<(Machine<SqlMachine<S>>, Database<S>)> {
     let limits = options.sessions;
     let readers = Arc::new(Readers::new(path, options, service::extensions::<S>()));
     let machine = SqlMachine::open(Arc::clone(&readers), unreplicated, lock)?;
-    Ok((Sessions::with_limits(machine, limits), Database { readers, service: PhantomData }))
+    Ok((Machine::with_executor(machine, limits), Database { readers, service: PhantomData }))
 }
 
 /// A handle to this node's copy of the database. Its methods need a tokio runtime.

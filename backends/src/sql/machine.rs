@@ -11,10 +11,13 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, ProposalId,
-    Provenance, QueryError, ReadView, Slot, SnapshotSource, StateMachine,
+    Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, ProposalId, Provenance,
+    QueryError, ReadView, Slot, SnapshotSource, StateMachine,
     comparison::{Contents, Digests},
-    internal::{Interpreter, apply_with_timer, service::KeptReplies},
+    internal::{
+        Interpreter,
+        service::{Call, Executor, KeptReplies, Replies, Timer, apply_as_calls, execute_call},
+    },
     typed::{Dispatcher, Service},
 };
 
@@ -42,8 +45,8 @@ use super::{
 /// The [handle](paxos::service::Handle) of the service `S`.
 pub type Handle<S> = paxos::service::Handle<SqlMachine<S>>;
 
-/// The state machine of a [`SqlService`]. [`open`](super::open) returns it inside
-/// [`Sessions`](paxos::sessions::Sessions).
+/// The state machine of a [`SqlService`]. [`open`](super::open) returns it inside a
+/// [`Machine`](paxos::service::Machine).
 ///
 /// It also implements [`Service`], which supplies the types of its [`Handle`].
 pub struct SqlMachine<S> {
@@ -88,9 +91,45 @@ impl<S: SqlService> Service for SqlMachine<S> {
         let timer = self.readers.view().and_then(|mut view| view.run(async |db| S::timer(db).await));
         timer.map_err(|error| QueryError::new(error.to_string()))
     }
+}
 
-    fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {
-        Some(self.readers.view().ok()?.run(async |db| replies::find(db, command).await).ok()?.into())
+impl<S: SqlService> Executor for SqlMachine<S> {
+    fn execute(
+        &mut self,
+        upto: Slot,
+        mut calls: &[Call<'_>],
+        replies: &mut Replies,
+    ) -> Result<(), MachineError> {
+        // A node that stops the group drops its reader, and then waits for this call to return.
+        let readers = Arc::clone(&self.readers);
+        let reader = Arc::downgrade(&self.reader);
+        let has_node = reader.strong_count() > 1;
+        let watch = Watch::new(&readers.options, move || has_node && reader.strong_count() == 1);
+        loop {
+            // All replicas must compute a fingerprint at the same slot, so a batch ends with the slot of a request.
+            let request = calls.iter().find(|it| it.payload == fingerprint::COMMAND).map(|it| it.logged.slot);
+            let end = request.unwrap_or(upto);
+            let batch = split_after(calls, end).0;
+            let earlier = replies.count();
+            let applied =
+                self.retrying(&watch, |this| this.apply_batch(end, batch, (replies, earlier), &watch))?;
+            self.retrying(&watch, |this| this.write(&watch, |writer| writer.maintain_wal(&readers)))?;
+            if request == Some(applied) {
+                self.start_fingerprint();
+            }
+            if applied == upto {
+                return Ok(());
+            }
+            calls = split_after(calls, applied).1;
+        }
+    }
+
+    fn timer(&self) -> Result<Option<Timer>, QueryError> {
+        Timer::of(self)
+    }
+
+    fn kept_reply(&self, call: &Call<'_>) -> Option<Bytes> {
+        Some(self.readers.view().ok()?.run(async |db| replies::find(db, call.logged).await).ok()?.into())
     }
 
     fn release_replies(&mut self, commands: &[(Slot, ProposalId)]) {
@@ -165,20 +204,23 @@ impl<S: SqlService> SqlMachine<S> {
         }
     }
 
-    fn execute(
+    fn execute_one(
         &mut self,
-        command: &ApplyCommand,
+        call: &Call<'_>,
+        replies: &mut Replies,
         version: &mut Version,
         watch: &Watch<'_>,
-    ) -> Result<Bytes, MachineError> {
+    ) -> Result<(), MachineError> {
+        let command = call.logged;
         let writer = self.writer.as_mut().ok_or_else(closed)?;
         let failure =
             |error| write_failure(&self.readers, watch, error).context(format_args!("slot {}", command.slot));
-        if Version::is_command(&command.payload) {
-            version.apply(command, writer.digest());
-            return Ok(Bytes::new());
+        if Version::is_command(call.payload) {
+            version.apply(&call.to_command(), writer.digest());
+            replies.push(&[]);
+            return Ok(());
         }
-        if let Some(migration) = Migration::decode(&command.payload) {
+        if let Some(migration) = Migration::decode(call.payload) {
             // Any other behavior is declared before the first migration.
             version.declare_behavior(Behavior::legacy(), command.slot.previous());
             paxos::service::changed_all();
@@ -193,55 +235,59 @@ impl<S: SqlService> SqlMachine<S> {
                 version.interpreter.awaits_migration = writer.lacks_migration::<S>().map_err(failure)?;
             }
             self.epoch += 1;
-            let Err(Rollback { obstacle, error }) = outcome else { return Ok(Bytes::new()) };
-            lock(&self.readers.findings.obstacles).insert(command.id.node, obstacle);
-            return Ok(format!("{error}.").into());
+            let reply = outcome.err().map(|Rollback { obstacle, error }| {
+                lock(&self.readers.findings.obstacles).insert(command.id.node, obstacle);
+                format!("{error}.")
+            });
+            replies.push(reply.unwrap_or_default().as_bytes());
+            return Ok(());
         }
         let timer = |writer: &mut Writer| writer.timer::<S>(watch).map_err(failure);
-        apply_with_timer(&self.dispatcher, writer, command, timer, |writer, command| {
+        execute_call(&self.dispatcher, writer, call, replies, timer, |writer, command| {
             writer.apply::<S>(command, watch).map_err(failure)
         })
     }
 
-    /// Applies the commands in one transaction, and returns its last slot with the replies. That is before `chosen.upto` if a
-    /// command has rolled back the transaction: otherwise each later one would repeat all the work before it.
+    /// Applies the calls in one transaction, and returns its last slot. That is before `upto` if a call has rolled back the
+    /// transaction: otherwise each later one would repeat all the work before it. Their replies follow the `earlier` ones.
     fn apply_batch(
         &mut self,
-        mut chosen: Chosen<'_>,
+        mut upto: Slot,
+        mut calls: &[Call<'_>],
+        (replies, earlier): (&mut Replies, usize),
         watch: &Watch<'_>,
-    ) -> Result<(Slot, Vec<Bytes>), MachineError> {
-        // The replies of commands that rolled back the whole transaction, by index. The batch is restarted
-        // without those commands.
-        let mut excluded = BTreeMap::new();
+    ) -> Result<Slot, MachineError> {
+        // The replies of calls that rolled back the whole transaction, by index. The batch is restarted
+        // without those calls.
+        let mut excluded = BTreeMap::<_, Vec<u8>>::new();
         'batch: loop {
-            let mut replies = Vec::with_capacity(chosen.commands.len());
+            replies.truncate(earlier);
             let mut version = self.version.clone();
             self.write(watch, Writer::begin)?;
-            for (index, command) in chosen.commands.iter().enumerate() {
-                let (reply, has_key) = match excluded.get(&index).cloned() {
-                    Some(earlier) => earlier,
-                    None => (self.execute(command, &mut version, watch)?, KeptReplies::is_wanted(command)),
-                };
+            for (index, call) in calls.iter().enumerate() {
+                match excluded.get(&index) {
+                    Some(reply) => replies.push(reply),
+                    None => self.execute_one(call, replies, &mut version, watch)?,
+                }
                 if self.writer.as_ref().is_some_and(Writer::is_batch_lost) {
-                    excluded.insert(index, (reply, has_key));
+                    excluded.insert(index, replies.last().into());
                     self.write(watch, Writer::forget_statements)?;
-                    chosen =
-                        Chosen { upto: command.slot, commands: split_after(chosen.commands, command.slot).0 };
+                    upto = call.logged.slot;
+                    calls = split_after(calls, upto).0;
                     continue 'batch;
                 }
-                if has_key {
-                    self.write(watch, |writer| writer.keep_reply(command, &reply))?;
+                if call.keeps_reply {
+                    self.write(watch, |writer| writer.keep_reply(call.logged, replies.last()))?;
                 }
-                replies.push(reply);
             }
             let kept = std::mem::take(&mut self.kept);
             let forgotten = self.write(watch, |writer| writer.forget_replies(&kept));
             self.kept = kept;
             forgotten?;
-            self.write(watch, |writer| writer.commit(chosen.upto, &mut version))?;
+            self.write(watch, |writer| writer.commit(upto, &mut version))?;
             self.kept.note_forgotten();
             self.version = version;
-            return Ok((chosen.upto, replies));
+            return Ok(upto);
         }
     }
 
@@ -322,8 +368,8 @@ fn open_writer<S: SqlService>(
     }
 }
 
-fn split_after(commands: &[ApplyCommand], slot: Slot) -> (&[ApplyCommand], &[ApplyCommand]) {
-    commands.split_at(commands.partition_point(|command| command.slot <= slot))
+fn split_after<'a, 'c>(calls: &'a [Call<'c>], slot: Slot) -> (&'a [Call<'c>], &'a [Call<'c>]) {
+    calls.split_at(calls.partition_point(|call| call.logged.slot <= slot))
 }
 
 impl<S: SqlService> StateMachine for SqlMachine<S> {
@@ -336,28 +382,7 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        // A node that stops the group drops its reader, and then waits for this call to return.
-        let readers = Arc::clone(&self.readers);
-        let reader = Arc::downgrade(&self.reader);
-        let has_node = reader.strong_count() > 1;
-        let watch = Watch::new(&readers.options, move || has_node && reader.strong_count() == 1);
-        let mut commands = chosen.commands;
-        loop {
-            // All replicas must compute a fingerprint at the same slot, so a batch ends with the slot of a request.
-            let request = commands.iter().find(|it| it.payload == fingerprint::COMMAND).map(|it| it.slot);
-            let upto = request.unwrap_or(chosen.upto);
-            let batch = Chosen { upto, commands: split_after(commands, upto).0 };
-            let (applied, answers) = self.retrying(&watch, |this| this.apply_batch(batch, &watch))?;
-            replies.extend(answers);
-            self.retrying(&watch, |this| this.write(&watch, |writer| writer.maintain_wal(&readers)))?;
-            if request == Some(applied) {
-                self.start_fingerprint();
-            }
-            if applied == chosen.upto {
-                return Ok(());
-            }
-            commands = split_after(commands, applied).1;
-        }
+        apply_as_calls(chosen, replies, |calls, replies| self.execute(chosen.upto, calls, replies))
     }
 
     fn query(&self, query: Bytes) -> Bytes {

@@ -76,7 +76,7 @@ async fn serve(bootstrap: bool, id: NodeId, address: &str, data: &Path, file: &[
     let snapshots = FileSnapshots::open(data.join("snapshots"))?;
     let node = Node::builder(log, tcp).snapshots(snapshots).spawn().await?;
     let origin = if bootstrap { Origin::Import { address: address.into() } } else { Origin::Join };
-    let replica = Replica::start(&node, GROUP, origin, Machine::from(machine)).await?;
+    let replica = Replica::start(&node, GROUP, origin, machine).await?;
     database.migrate(replica.group()).await?;
     server.serve_replica(&replica);
 

@@ -3,7 +3,6 @@
 use std::{
     boxed::Box,
     hash::{DefaultHasher, Hasher as _},
-    pin::Pin,
     time::Duration,
 };
 
@@ -16,8 +15,6 @@ use super::error::Error;
 use crate::node::Read;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-pub(super) type PendingReply<'a> = Pin<Box<dyn Future<Output = Result<Bytes, Error>> + Send + 'a>>;
 
 /// The way from a [`Handle`](super::Handle) to its service, for encoded requests. Implement it to reach the service over a
 /// protocol of your own. Watches and feeds then poll every 100 ms.

@@ -1,34 +1,53 @@
 //! What a [`Machine`](super::Machine) needs from a service's state, wherever that is.
 
-use std::{boxed::Box, format, time::UNIX_EPOCH};
+use std::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
-use super::format::Timer;
+use super::format::{self, Timer};
 use crate::{
-    state_machine::{ApplyCommand, DigestSource, QueryError, StateMachine},
-    typed::{Service, Typed, TypedStateMachine, encode_command},
+    forward_state_machine,
+    state_machine::{Chosen, DigestSource, MachineError, QueryError, StateMachine, replies::Replies},
+    typed::{Service, Typed, TypedStateMachine, call::Call, context},
     types::{ProposalId, Slot},
 };
 
-/// It receives each command once, without its session header and stamp. It gets a whole run at a time, because a database
-/// commits that in one transaction. Its [`Dispatcher`](crate::typed::Dispatcher) enters each command's context.
-pub(crate) trait Executor: StateMachine {
+/// Its queries, snapshots and digests are those of its [`StateMachine`], whose `apply` a `Machine` does not call.
+pub trait Executor: StateMachine {
+    /// Like `apply`, and pushes one reply per call. It gets a whole run, because a database commits that in one
+    /// transaction.
+    fn execute(&mut self, upto: Slot, calls: &[Call<'_>], replies: &mut Replies) -> Result<(), MachineError>;
+
+    /// See [`Timer::of`].
     fn timer(&self) -> Result<Option<Timer>, QueryError>;
 
     /// The state, for finding out whether a command changes it. The result may outlive a restore.
-    fn fingerprint(&self) -> Option<Box<dyn DigestSource>>;
+    fn fingerprint(&self) -> Option<Box<dyn DigestSource>> {
+        // `freeze_digest` might scan a database.
+        Some(Box::new(self.digest()?))
+    }
 
-    fn kept_reply(&self, _: &ApplyCommand) -> Option<Bytes> {
+    /// The reply that a database has [kept](Call::keeps_reply) for a call that it has executed before a restart.
+    fn kept_reply(&self, _: &Call<'_>) -> Option<Bytes> {
         None
     }
 
+    /// The replies of these commands are no longer retained, so a database should delete them.
     fn release_replies(&mut self, _: &[(Slot, ProposalId)]) {}
+
+    /// [`StateMachine::may_be_slow`] for a command as the log has it, which most executors need not parse.
+    fn entry_may_be_slow(&self, _: &[u8]) -> bool {
+        false
+    }
 }
 
 impl<S: TypedStateMachine> Executor for Typed<S> {
+    fn execute(&mut self, upto: Slot, calls: &[Call<'_>], replies: &mut Replies) -> Result<(), MachineError> {
+        Self::execute(self, upto, calls, replies)
+    }
+
     fn timer(&self) -> Result<Option<Timer>, QueryError> {
-        timer_of(self.state())
+        Timer::of(self.state())
     }
 
     fn fingerprint(&self) -> Option<Box<dyn DigestSource>> {
@@ -36,29 +55,28 @@ impl<S: TypedStateMachine> Executor for Typed<S> {
     }
 }
 
-impl<S: Service + StateMachine> Executor for S {
-    fn timer(&self) -> Result<Option<Timer>, QueryError> {
-        timer_of(self)
-    }
+/// A machine that has only `apply`. Its [`Dispatcher`](crate::typed::Dispatcher) finds each command's context by its id.
+pub(super) struct HandWritten<S>(pub(super) S);
 
-    /// `freeze_digest` might scan a database.
-    fn fingerprint(&self) -> Option<Box<dyn DigestSource>> {
-        Some(Box::new(self.digest()?))
-    }
-
-    fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {
-        Service::kept_reply(self, command)
-    }
-
-    fn release_replies(&mut self, commands: &[(Slot, ProposalId)]) {
-        Service::release_replies(self, commands);
-    }
+impl<S: StateMachine> StateMachine for HandWritten<S> {
+    forward_state_machine!(self.0);
 }
 
-fn timer_of(service: &impl Service) -> Result<Option<Timer>, QueryError> {
-    let Some((at, command)) = service.next_timer()? else { return Ok(None) };
-    let millis = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().div_ceil(1_000_000);
-    let command = encode_command(&command)
-        .map_err(|error| QueryError::new(format!("its command cannot be encoded: {error}")))?;
-    Ok(Some(Timer { at_ms: millis.try_into().unwrap_or(u64::MAX), command }))
+impl<S: Service + StateMachine> Executor for HandWritten<S> {
+    fn execute(&mut self, upto: Slot, calls: &[Call<'_>], replies: &mut Replies) -> Result<(), MachineError> {
+        let commands: Vec<_> = calls.iter().map(Call::to_command).collect();
+        let stamps = calls.iter().filter_map(|call| Some((call.logged.id, call.stamp?))).collect();
+        let mut own = Vec::with_capacity(calls.len());
+        context::with_run(stamps, || self.0.apply(Chosen { upto, commands: &commands }, &mut own))?;
+        own.iter().for_each(|reply| replies.push(reply));
+        Ok(())
+    }
+
+    fn timer(&self) -> Result<Option<Timer>, QueryError> {
+        Timer::of(&self.0)
+    }
+
+    fn entry_may_be_slow(&self, entry: &[u8]) -> bool {
+        format::payload(entry).is_some_and(|payload| self.0.may_be_slow(payload))
+    }
 }

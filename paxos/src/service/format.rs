@@ -45,12 +45,15 @@
 //! In place of a reply, 0xFF and one more byte are the `Refusal` of an idempotency key. An entry's first byte, from 0 to 3,
 //! belongs to `sessions`.
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use std::{format, time::UNIX_EPOCH, vec::Vec};
+
+use bytes::{Buf as _, BufMut, Bytes};
 
 use super::idempotency::Keyed;
 use crate::{
     sessions::{BARE, Call, Command},
-    typed::IF_DUE,
+    state_machine::QueryError,
+    typed::{IF_DUE, Service, encode_command},
 };
 
 const STAMP: &[u8] = b"\x84\xf2";
@@ -147,13 +150,12 @@ impl<'a> Entry<'a> {
 
     /// What the session table makes of `entry`, from which this was parsed. It counts a raise like a malformed command.
     #[inline]
-    pub(super) fn into_session_command(self, entry: &Bytes) -> Option<Command> {
-        let payload = |body: Body<'_>| entry.slice(entry.len() - body.payload.len()..);
+    pub(super) fn into_session_command(self, entry: &'a [u8]) -> Option<Command<&'a [u8]>> {
         match self {
-            Self::Call(header, body) => Some(Command::Call(header, payload(body))),
-            Self::Bare(body) => Some(Command::Bare(payload(body))),
+            Self::Call(header, body) => Some(Command::Call(header, body.payload)),
+            Self::Bare(body) => Some(Command::Bare(body.payload)),
             Self::Raise { .. } => None,
-            Self::Other => Command::decode(entry),
+            Self::Other => Command::parse(entry),
         }
     }
 }
@@ -192,12 +194,21 @@ impl<'a> Query<'a> {
 
 /// A service's next command and its time. Without one, the answer is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Timer {
+pub struct Timer {
     pub(crate) at_ms: u64,
     pub(crate) command: Bytes,
 }
 
 impl Timer {
+    /// That of [`Service::next_timer`].
+    pub fn of(service: &impl Service) -> Result<Option<Self>, QueryError> {
+        let Some((at, command)) = service.next_timer()? else { return Ok(None) };
+        let millis = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().div_ceil(1_000_000);
+        let command = encode_command(&command)
+            .map_err(|error| QueryError::new(format!("its command cannot be encoded: {error}")))?;
+        Ok(Some(Self { at_ms: millis.try_into().unwrap_or(u64::MAX), command }))
+    }
+
     pub(super) fn encode(self) -> Bytes {
         [&self.at_ms.to_be_bytes(), &*self.command].concat().into()
     }
@@ -210,24 +221,22 @@ impl Timer {
 /// Adds a time and a seed to a session command that has a payload.
 pub fn stamp(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
     let payload = Entry::parse(command).body().map_or(0, |body| body.payload.len());
-    stamp_in(&mut BytesMut::new(), time_ms, seed, command.split_at(command.len() - payload))
+    let (header, payload) = command.split_at(command.len() - payload);
+    let mut entry = Vec::with_capacity(command.len() + STAMP_BYTES);
+    entry.put_slice(header);
+    put_stamped(&mut entry, time_ms, seed, payload);
+    entry.into()
 }
 
-/// Like [`stamp`], with the capacity of the empty `buffer`.
-pub(super) fn stamp_in(
-    buffer: &mut BytesMut,
-    time_ms: u64,
-    seed: u64,
-    (header, payload): (&[u8], &[u8]),
-) -> Bytes {
+/// Writes what follows the header of a stamped command.
+#[inline]
+pub(super) fn put_stamped(to: &mut impl BufMut, time_ms: u64, seed: u64, payload: &[u8]) {
     let mut stamp = [WORD; STAMP_BYTES];
     stamp[..2].copy_from_slice(STAMP);
     stamp[3..11].copy_from_slice(&time_ms.to_be_bytes());
     stamp[12..].copy_from_slice(&seed.to_be_bytes());
-    for part in [header, &stamp, payload] {
-        buffer.extend_from_slice(part);
-    }
-    buffer.split().freeze()
+    to.put_slice(&stamp);
+    to.put_slice(payload);
 }
 
 /// The command that activates a version.
@@ -246,11 +255,13 @@ pub(super) fn correction_after(uptime: Uptime, version: u32, time_ms: u64) -> By
 }
 
 /// The service's own command within a log command, if it has one.
+#[inline]
 pub fn payload(command: &[u8]) -> Option<&[u8]> {
     Some(unconditional(Keyed::strip(Entry::parse(command).body()?.payload)))
         .filter(|payload| !payload.is_empty())
 }
 
+#[inline]
 pub(super) fn unconditional(payload: &[u8]) -> &[u8] {
     payload.strip_prefix(IF_DUE).unwrap_or(payload)
 }
@@ -263,6 +274,7 @@ pub fn time_of(command: &[u8]) -> Option<u64> {
     }
 }
 
+#[inline]
 fn word(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (word, rest) = bytes.strip_prefix(&[WORD])?.split_first_chunk()?;
     Some((u64::from_be_bytes(*word), rest))

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use tokio::{sync::watch, time::sleep};
 
 use super::{
@@ -18,7 +17,6 @@ use super::{
 use crate::{
     error::ProposeError,
     node::{ClusterClock, Group, Liveness, Moment},
-    sessions::Call,
     support::unwind::lock,
     types::{Ballot, Membership},
 };
@@ -173,20 +171,5 @@ impl Gate {
 
     pub(super) fn has_leader(&self) -> bool {
         self.leader.borrow().is_some()
-    }
-
-    /// Waits until `commands` would be admitted, or rejected for good.
-    pub(super) async fn wait_until_decided(&self, commands: &[Bytes]) {
-        let is_pending = |command: &Bytes| {
-            let needed =
-                Call::split(command).and_then(|(_, payload)| (self.version_of)(payload).ok()).unwrap_or(0);
-            !self.is_active(needed) && !matches!(self.refuse_version(needed), ProposeError::Invalid(_))
-        };
-        let lacks_version = || !self.is_active(self.own_version) && commands.iter().any(is_pending);
-        while (lacks_version() || (self.is_active(1) && self.time_ms().is_none()))
-            && self.group.halted().is_none()
-        {
-            sleep(POLL_INTERVAL).await;
-        }
     }
 }

@@ -5,18 +5,18 @@ use std::{fmt, marker::PhantomData, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    endpoint::{Endpoint, PendingReply},
+    endpoint::Endpoint,
     error::{Error, decode_answer, rejected},
     format::Query,
     history::Position,
     idempotency::{IdempotencyKey, Refusal},
-    local::Local,
+    session::Session,
     watch::Watch,
 };
 use crate::{
     error::ProposeError,
     node::Read,
-    support::unwind::caught,
+    support::{small_bytes::SmallBytes, unwind::caught},
     typed::{Service, TypedError, check_command, decode_reply, encode_query, fingerprint},
 };
 
@@ -25,42 +25,38 @@ use crate::{
 /// In a node, get one from [`Replica::handle`](super::Replica::handle), and in another process from
 /// `paxos_transports::client::connect`. Clones are cheap, and any number of requests may run concurrently.
 pub struct Handle<S> {
-    route: Route,
+    route: Arc<Route>,
     service: PhantomData<fn(S)>,
 }
 
-#[derive(Clone)]
-enum Route {
-    /// To this node's replica, which need not decode a command again to find its version.
-    Local(Arc<Local>),
-    Other(Arc<dyn Endpoint>),
+struct Route {
+    endpoint: Arc<dyn Endpoint>,
+    /// That of a replica on this node, which need not decode a command again to find its version.
+    session: Option<Arc<Session>>,
 }
 
 impl Route {
-    fn call(&self, command: Bytes, version: u32) -> PendingReply<'_> {
-        match self {
-            Self::Local(local) => local.call_checked(command, version),
-            Self::Other(endpoint) => endpoint.call(command),
+    async fn call(&self, command: SmallBytes, version: u32) -> Result<Bytes, Error> {
+        match &self.session {
+            Some(session) => session.call(command, version).await,
+            None => self.endpoint.call(command.into()).await,
         }
     }
 }
 
 /// For a server that passes on encoded requests.
 pub fn endpoint<S>(handle: &Handle<S>) -> Arc<dyn Endpoint> {
-    match &handle.route {
-        Route::Local(local) => local.clone(),
-        Route::Other(endpoint) => endpoint.clone(),
-    }
+    handle.route.endpoint.clone()
 }
 
 impl<S: Service> Handle<S> {
     /// A handle that sends its requests to `endpoint`.
     pub fn new(endpoint: impl Endpoint) -> Self {
-        Self { route: Route::Other(Arc::new(endpoint)), service: PhantomData }
+        Self::with_session(Arc::new(endpoint), None)
     }
 
-    pub(super) fn local(local: Local) -> Self {
-        Self { route: Route::Local(Arc::new(local)), service: PhantomData }
+    pub(super) fn with_session(endpoint: Arc<dyn Endpoint>, session: Option<Arc<Session>>) -> Self {
+        Self { route: Arc::new(Route { endpoint, session }), service: PhantomData }
     }
 
     /// Executes a command exactly once, and returns its reply when it is durable on a majority.
@@ -94,8 +90,9 @@ impl<S: Service> Handle<S> {
         let key = key.into();
         let encoded = Self::encode(command).map(|(bytes, version)| {
             let Some(key) = &key else { return (bytes, version) };
-            let canonical = fingerprint::encode(command).unwrap_or(bytes);
-            (key.prepend_to(&canonical, fingerprint::of_type(command).unwrap_or_default()), version)
+            let canonical = fingerprint::encode(command).map_or(bytes, SmallBytes::Shared);
+            let keyed = key.prepend_to(&canonical, fingerprint::of_type(command).unwrap_or_default());
+            (SmallBytes::Shared(keyed), version)
         });
         async move {
             let (command, version) = encoded?;
@@ -111,7 +108,7 @@ impl<S: Service> Handle<S> {
     }
 
     /// Also returns the version that the command needs.
-    fn encode(command: &S::Command) -> Result<(Bytes, u32), Error> {
+    fn encode(command: &S::Command) -> Result<(SmallBytes, u32), Error> {
         let (bytes, decoded) = check_command(command).map_err(rejected)?;
         Ok((
             bytes,

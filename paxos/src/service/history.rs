@@ -116,11 +116,11 @@ impl History {
         &mut self,
         (slot, id): (Slot, u64),
         command: &[u8],
-        reply: Option<&Bytes>,
+        reply: Option<&[u8]>,
         capacity: usize,
     ) {
         let position = Position { slot, command: id.max(1) };
-        let reply = reply.filter(|reply| reply.len() <= MAX_REPLY_BYTES).map(|reply| ByteBuf::from(&**reply));
+        let reply = reply.filter(|reply| reply.len() <= MAX_REPLY_BYTES).map(ByteBuf::from);
         self.push(Record { position, command: ByteBuf::from(command), reply }, capacity);
     }
 

@@ -12,15 +12,18 @@ use std::{
     vec::Vec,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
 use super::{
-    format::{STAMP_BYTES, stamp, stamp_in},
+    error::Error,
+    format::{STAMP_BYTES, put_stamped},
     gate::{Gate, OVERLOADED},
     idempotency::Keyed,
 };
 use crate::{
+    cause::UnavailableCause,
     error::ProposeError,
+    host::{Condition, DISPUTE_REFUSAL, FILES_LOST_REFUSAL, STANDBY_REFUSAL},
     planted::{self, Bug},
     sessions::{Call, Command, Link, Outcomes},
     support::unwind::lock,
@@ -56,27 +59,48 @@ impl Intake {
         Self { max_needed: 1.into(), ..Self::new(gate) }
     }
 
-    /// `u32::MAX` stands for a command that has not been checked.
-    pub(super) fn expect(&self, version: u32) {
+    /// `u32::MAX` stands for a command that has not been checked. Fails if the batcher would retry it in vain.
+    pub(super) fn expect(&self, version: u32) -> Result<(), Error> {
         // A write for each call would move the cache line between the cores.
         if version > self.max_needed.load(Relaxed) {
             self.max_needed.fetch_max(version, Relaxed);
         }
+        let (cause, why) = match self.gate.group.condition() {
+            Condition::Standby { awaits_upgrade: true } => (UnavailableCause::Standby, STANDBY_REFUSAL),
+            Condition::Disputed => (UnavailableCause::Withheld, DISPUTE_REFUSAL),
+            Condition::FilesLost => (UnavailableCause::Waiting, FILES_LOST_REFUSAL),
+            _ => return Ok(()),
+        };
+        Err(Error::unavailable(cause, why))
     }
 }
 
 impl Batch<'_> {
-    /// The log entry for a session's command.
-    fn admit(&mut self, command: &Bytes) -> Result<Bytes, ProposeError> {
-        let Some((call, payload)) = Call::split(command) else {
-            return match Command::decode(command) {
-                Some(Command::Open { .. } | Command::Close { .. }) => Ok(command.clone()),
-                _ => Err(ProposeError::Invalid("the command belongs to no session".into())),
-            };
-        };
+    /// Writes the log entry for a session's command to the buffer.
+    #[inline]
+    fn admit(&mut self, command: &Command<&[u8]>) -> Result<(), ProposeError> {
+        match *command {
+            Command::Call(call, payload) => match self.check(call, payload)? {
+                Some((time_ms, seed)) => {
+                    call.put(&mut self.buffer);
+                    put_stamped(&mut self.buffer, time_ms, seed, payload);
+                }
+                None => command.put(&mut self.buffer),
+            },
+            Command::Bare(_) => {
+                return Err(ProposeError::Invalid("the command belongs to no session".into()));
+            }
+            Command::Open { .. } | Command::Close { .. } => command.put(&mut self.buffer),
+        }
+        Ok(())
+    }
+
+    /// Returns the time and the seed of a call that is admitted. At version 0 it has none.
+    #[inline]
+    fn check(&mut self, call: Call, payload: &[u8]) -> Result<Option<(u64, u64)>, ProposeError> {
         // A cancellation needs no clock, but the archive expects a stamp on every call.
         if payload.is_empty() {
-            return Ok(if self.active_version == 0 { command.clone() } else { stamp(0, 0, command) });
+            return Ok((self.active_version > 0).then_some((0, 0)));
         }
         if let Some((earlier, error)) = self.refused {
             if earlier.session == call.session && (call.acked..call.sequence).contains(&earlier.sequence) {
@@ -104,11 +128,8 @@ impl Batch<'_> {
                 error @ (ProposeError::Invalid(_) | ProposeError::Deferred) => return Err(error),
                 error => error,
             },
-            _ if self.active_version == 0 => return Ok(command.clone()),
-            Some(time_ms) => {
-                let parts = command.split_at(command.len() - payload.len());
-                return Ok(stamp_in(&mut self.buffer, time_ms, self.seeds.u64(..), parts));
-            }
+            _ if self.active_version == 0 => return Ok(None),
+            Some(time_ms) => return Ok(Some((time_ms, self.seeds.u64(..)))),
             None => self.gate.cut_off(),
         };
         *self.refused = Some((call, error.clone()));
@@ -117,7 +138,7 @@ impl Batch<'_> {
 }
 
 impl Link for Intake {
-    fn propose(&self, commands: Vec<Bytes>, timeout: Duration) -> Outcomes {
+    fn propose(&self, commands: &[Command<&[u8]>], timeout: Duration) -> Outcomes {
         let mut refused = lock(&self.refused);
         let active_version = *self.gate.active_version.borrow();
         let mut batch = Batch {
@@ -128,13 +149,15 @@ impl Link for Intake {
             time_ms: self.gate.time_ms(),
             seeds: fastrand::Rng::new(),
             key_error: OnceCell::new(),
-            buffer: BytesMut::with_capacity(commands.iter().map(|command| command.len() + STAMP_BYTES).sum()),
+            buffer: BytesMut::with_capacity(
+                commands.iter().map(|command| command.max_bytes() + STAMP_BYTES).sum(),
+            ),
         };
         let mut entries = Vec::with_capacity(commands.len());
         let mut errors = Vec::new();
         for (index, command) in commands.iter().enumerate() {
             match batch.admit(command) {
-                Ok(entry) => entries.push(entry),
+                Ok(()) => entries.push(batch.buffer.split().freeze()),
                 Err(error) => errors.push((index, error)),
             }
         }
@@ -144,8 +167,8 @@ impl Link for Intake {
         let (outcomes, admitted) = self.gate.group.propose_prefix(entries, Some(timeout));
         let first_refused =
             errors.iter().fold(admitted, |position, (index, _)| position + usize::from(*index <= position));
-        if let Some((call, _)) = commands.get(first_refused).and_then(|command| Call::split(command)) {
-            *refused = Some((call, OVERLOADED));
+        if let Some(Command::Call(call, _)) = commands.get(first_refused) {
+            *refused = Some((*call, OVERLOADED));
         }
         Box::pin(async move {
             let mut outcomes = outcomes.await;

@@ -5,6 +5,7 @@
 
 use std::{
     boxed::Box,
+    future::ready,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -17,22 +18,23 @@ use tokio::{
 };
 
 use super::{
-    endpoint::{Cursor, Endpoint, PendingReply, hash},
+    endpoint::{Cursor, Endpoint, hash},
     error::Error,
     evaluations::{Evaluated, Evaluations, SharedRead},
+    handle::Handle,
     intake::Intake,
     leader_history::LeaderHistory,
     published::Published,
+    session::Session,
     watchers::Subscription,
 };
 use crate::{
-    cause::UnavailableCause,
     error::ReadError,
-    host::{Condition, DISPUTE_REFUSAL, FILES_LOST_REFUSAL, STANDBY_REFUSAL},
     node::{Group, Liveness, Read},
     planted::{self, Bug},
-    sessions::{Batcher, ClientOptions},
-    typed::topics::Topic,
+    sessions::{Batcher, ClientOptions, Link},
+    support::small_bytes::SmallBytes,
+    typed::{Service, topics::Topic},
     types::{Ballot, Slot},
 };
 
@@ -41,8 +43,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 const STALE: Read = Read::Stale { at_least: Slot::ZERO };
 
 pub(super) struct Local {
-    session: Batcher,
-    intake: Arc<Intake>,
+    session: Arc<Session>,
     group: Group,
     published: Arc<Published>,
     topic_of: fn(&[u8]) -> Option<Topic>,
@@ -53,17 +54,22 @@ pub(super) struct Local {
 
 impl Local {
     pub(super) fn new(
-        session: Batcher,
-        intake: Arc<Intake>,
+        intake: Intake,
         group: Group,
         published: Arc<Published>,
         topic_of: fn(&[u8]) -> Option<Topic>,
     ) -> Self {
         let leaders = Arc::<LeaderHistory>::default();
         tokio::spawn(follow_leader(group.leader(), leaders.clone()));
+        let mut options = ClientOptions::default();
+        // There is no other node to try, and the group itself follows the leader.
+        options.attempt = options.deadline;
+        let intake = Arc::new(intake);
+        let link: Arc<dyn Link> = intake.clone();
+        let batcher = Batcher::spawn(options, move |_| ready(Ok(link.clone())));
+        let announce = Box::new(move |version| intake.expect(version));
         Self {
-            session,
-            intake,
+            session: Arc::new(Session { batcher, leaders: leaders.clone(), announce }),
             group,
             published,
             topic_of,
@@ -73,26 +79,9 @@ impl Local {
         }
     }
 
-    /// [`Endpoint::call`] for a command that decodes, and needs this version of the service.
-    pub(super) fn call_checked(&self, command: Bytes, version: u32) -> PendingReply<'_> {
-        self.intake.expect(version);
-        Box::pin(async move {
-            // The batcher would retry until the deadline.
-            match self.group.condition() {
-                Condition::Standby { awaits_upgrade: true } => {
-                    return Err(Error::unavailable(UnavailableCause::Standby, STANDBY_REFUSAL));
-                }
-                Condition::Disputed => {
-                    return Err(Error::unavailable(UnavailableCause::Withheld, DISPUTE_REFUSAL));
-                }
-                Condition::FilesLost => {
-                    return Err(Error::unavailable(UnavailableCause::Waiting, FILES_LOST_REFUSAL));
-                }
-                _ => {}
-            }
-            let began = self.leaders.now();
-            self.session.call(command).await.map_err(|error| self.leaders.explain(began, error.into()))
-        })
+    pub(super) fn into_handle<S: Service>(self) -> Handle<S> {
+        let session = self.session.clone();
+        Handle::with_session(Arc::new(self), Some(session))
     }
 
     async fn evaluate(&self, subscription: &Subscription<'_>, query: &Bytes) -> Result<Evaluated, ReadError> {
@@ -106,7 +95,7 @@ impl Local {
 #[async_trait]
 impl Endpoint for Local {
     async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
-        self.call_checked(command, u32::MAX).await
+        self.session.call(SmallBytes::Shared(command), u32::MAX).await
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {

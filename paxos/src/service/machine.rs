@@ -1,4 +1,5 @@
-//! Applies a service's log: it parses each entry, gives it a context, deduplicates, executes and records it, and notifies.
+//! Applies a service's log. It admits the commands of a run, has the executor execute them, records them in the feed,
+//! replies, and notifies the watches.
 //!
 //! At version 0 the machine is indistinguishable from its sessions. Nodes that run only those can therefore share a
 //! group with it.
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{
-    executor::Executor,
+    executor::{Executor, HandWritten},
     format::{self, Entry, Query, Timer},
     history::{History, Page},
     idempotency::{Admission, FrozenKeys, Keyed, Keys, Refusal},
@@ -28,16 +29,17 @@ use super::{
 use crate::{
     forward_state_machine,
     recovery::poison::scope,
-    sessions::Sessions,
+    sessions::{
+        Limits, Sessions,
+        ledger::{self, Ledger, Salt},
+    },
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, Digests, FileCheck, MachineError, ParallelReader, Persistent,
-        Provenance, QueryError, SnapshotSource, StateMachine, interpreter::Interpreter,
+        Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance, QueryError,
+        SnapshotSource, StateMachine, interpreter::Interpreter, replies::Replies,
     },
     support::{splitmix::mix, unwind::lock},
     typed::{
-        Service, Typed, TypedStateMachine,
-        context::{self, Stamp},
-        decode_command, fingerprint, is_executed,
+        Service, Typed, TypedStateMachine, call::Call, context, decode_command, fingerprint, is_executed,
     },
     types::{ProposalId, Slot},
 };
@@ -46,7 +48,10 @@ use crate::{
 ///
 /// It also opens the log and the snapshots of a group that has so far run `S` in [`Sessions`].
 pub struct Machine<S> {
-    sessions: Sessions<Box<dyn Executor>>,
+    ledger: Ledger,
+    executor: Box<dyn Executor>,
+    /// Those of the current run.
+    replies: Replies,
     state: State,
     keys: Keys,
     /// Not part of the digest, because replicas may retain different parts of it.
@@ -61,31 +66,49 @@ pub struct Machine<S> {
 
 /// Sees the machine after each query, and after each run with its replies.
 #[cfg(feature = "testing")]
-type Observer = dyn Fn(&dyn StateMachine, Option<(&[ApplyCommand], &[Bytes])>) + Send;
+type Observer = dyn Fn(&dyn StateMachine, Option<(&[crate::ApplyCommand], &[Bytes])>) + Send;
 
 impl<S: TypedStateMachine> Machine<S> {
     /// A service in memory with this initial state, which must be the same on every node.
     pub fn new(state: S) -> Self {
-        Self::of(Sessions::new(Typed::new(state).profiled()))
+        Self::of(Typed::new(state).profiled(), Limits::default())
     }
 }
 
-/// A service whose machine decodes its commands with a [`Dispatcher`](crate::typed::Dispatcher), such as the
-/// result of `paxos_backends::sql::open`.
+/// A service whose machine decodes its commands with a [`Dispatcher`](crate::typed::Dispatcher).
 impl<S: Service + StateMachine> From<Sessions<S>> for Machine<S> {
     fn from(sessions: Sessions<S>) -> Self {
-        Self::of(sessions)
+        Self::with_ledger(Box::new(HandWritten(sessions.machine)), sessions.ledger)
     }
+}
+
+/// The commands of one `apply`, once the ledger and the keys have admitted them.
+struct Run<'a> {
+    upto: Slot,
+    /// After the last command.
+    state: State,
+    calls: Vec<Call<'a>>,
+    /// The calls with an idempotency key, by ascending position.
+    keyed: Vec<(usize, Admission)>,
+    /// The position of the timer's command, if this node's leader task awaits its result.
+    timer: Option<(usize, Arc<Expected>)>,
 }
 
 impl<S: Service> Machine<S> {
-    pub(crate) fn of(sessions: Sessions<impl Executor>) -> Self {
+    pub(crate) fn of(mut executor: impl Executor, limits: Limits) -> Self {
+        let ledger = Ledger::new(limits, &mut executor);
+        Self::with_ledger(Box::new(executor), ledger)
+    }
+
+    fn with_ledger(executor: Box<dyn Executor>, ledger: Ledger) -> Self {
         let keys = Keys::default();
         Self {
             history: History::default(),
-            applied: Arc::new(watch::Sender::new(sessions.applied())),
+            applied: Arc::new(watch::Sender::new(ledger.applied())),
             published: Arc::new(Published::new(keys.usage())),
-            sessions: sessions.map(|executor| Box::new(executor) as _),
+            ledger,
+            executor,
+            replies: Replies::default(),
             state: State::default(),
             keys,
             version: watch::Sender::new(0),
@@ -100,59 +123,135 @@ impl<S: Service> Machine<S> {
         self.state.version = version;
     }
 
-    fn freeze(&self, sessions: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
-        let history = (S::FEED_BYTES > 0).then(|| self.history.clone());
-        Box::new(Frozen { state: self.state, history, keys: self.keys.freeze(), sessions })
+    /// Gives each command its context, and selects those that are executed.
+    fn admit<'a>(&mut self, Chosen { upto, commands }: Chosen<'a>) -> Result<Run<'a>, MachineError> {
+        let skipped = scope::skipped();
+        if skipped.iter().any(|command| Entry::parse(&command.payload).is_timer()) {
+            self.published.has_skipped_timer.store(true, Relaxed);
+        }
+        self.ledger.begin(&mut *self.executor, upto, &skipped);
+        let calls = Vec::with_capacity(commands.len());
+        let mut run = Run { upto, state: self.state, calls, keyed: Vec::new(), timer: None };
+        for logged in commands {
+            let entry = Entry::parse(&logged.payload);
+            let before_ms = run.state.time_ms;
+            let stamp =
+                run.state.advance(logged, &entry, S::VERSION).or_else(|error| logged.track(|| Err(error)))?;
+            let time_ms = run.state.time_ms;
+            if let Entry::Raise { is_correction: true, .. } = entry {
+                self.keys.postpone(time_ms - before_ms);
+            }
+            let command = entry.into_session_command(&logged.payload);
+            let Some(payload) = self.ledger.admit(logged.slot, command) else { continue };
+            if entry.is_timer()
+                && let Some(expected) = self.published.timer_runs.begin(logged.slot, time_ms)
+            {
+                run.timer = Some((run.calls.len(), expected));
+            }
+            let mut call = Call { logged, payload, keeps_reply: false, stamp };
+            if let Some(keyed) = Keyed::parse(payload) {
+                run.keyed.push((run.calls.len(), self.admit_key(&mut call, &keyed, time_ms)));
+            }
+            run.calls.push(call);
+        }
+        Ok(run)
     }
 
-    /// Removes the key from the queued command at `index`, if there is one. Unless it is new, the command is cancelled.
-    #[inline]
-    fn admit_key(&mut self, index: usize, time_ms: u64) -> Option<Admission> {
-        let ApplyCommand { slot, id, payload, .. } = self.sessions.queued().get_mut(index)?;
-        let keyed = Keyed::parse(payload)?;
+    /// Removes the key from the call. Unless the key is new, the call is cancelled.
+    fn admit_key<'a>(&mut self, call: &mut Call<'a>, keyed: &Keyed<'a>, time_ms: u64) -> Admission {
+        let origin = (call.logged.slot, call.logged.id);
         let admission =
-            self.keys.admit(&keyed, (*slot, *id), time_ms, fingerprint::has_unstable_order::<S::Command>);
+            self.keys.admit(keyed, origin, time_ms, fingerprint::has_unstable_order::<S::Command>);
         if let Admission::Refused(Refusal::Full) = admission {
             self.published.refused_keys.fetch_add(1, Relaxed);
         }
-        *payload =
-            if let Admission::First(_) = admission { payload.slice_ref(keyed.command) } else { Bytes::new() };
-        Some(admission)
+        call.keeps_reply = matches!(admission, Admission::First(_));
+        call.payload = if call.keeps_reply { keyed.command } else { &[] };
+        admission
     }
 
-    /// Executes a run whose queued command at `index` is a timer's, and reports that one.
-    #[cold]
-    fn execute_observed(
-        &mut self,
-        upto: Slot,
-        index: usize,
-        expected: &Expected,
-    ) -> Result<(), MachineError> {
+    /// Returns how many of the last calls have a reply. A database has executed the others before a restart.
+    fn execute(&mut self, run: &Run<'_>) -> Result<usize, MachineError> {
+        let replies = &mut self.replies;
+        replies.truncate(0);
         let mut digests = Vec::new();
-        // The leader appends the command when it has applied all earlier ones.
-        if expected.wants_digests && index == 0 {
-            self.sessions.execute_first_apart(upto, |executor| digests.extend(executor.fingerprint()))?;
-        } else {
-            self.sessions.execute(upto)?;
+        let execute = |executor: &mut (dyn Executor + 'static), mut calls: &[Call<'_>]| {
+            // The leader appends a timer's command to a slot of its own, when it has applied all earlier ones.
+            if let Some((0, expected)) = &run.timer
+                && expected.wants_digests
+                && calls.len() == run.calls.len()
+                && let Some(timer @ [Call { logged, .. }]) =
+                    calls.chunk_by(|one, next| one.logged.slot == next.logged.slot).next()
+            {
+                digests.extend(executor.fingerprint());
+                executor.execute(logged.slot, timer, replies)?;
+                digests.extend(executor.fingerprint());
+                if logged.slot == run.upto {
+                    return Ok(replies.count());
+                }
+                calls = &calls[1..];
+            }
+            executor.execute(run.upto, calls, replies).map(|()| replies.count())
+        };
+        let new = self.ledger.execute(
+            &mut *self.executor,
+            run.upto,
+            &run.calls,
+            |call| call.logged.slot,
+            execute,
+        )?;
+        if let Some((position, expected)) = &run.timer {
+            let reply =
+                with_replies(&run.calls, &self.replies, new).nth(*position).and_then(|(_, reply)| reply);
+            *lock(&expected.observation) =
+                Some(Observation { reply: reply.map(Bytes::copy_from_slice), digests });
         }
-        let reply = self.sessions.executed().nth(index).and_then(|(_, reply)| reply.cloned());
-        *lock(&expected.observation) = Some(Observation { reply, digests });
-        Ok(())
+        Ok(new)
     }
 
-    /// Adds the run that has just been executed to the feed.
-    fn record(&mut self) {
-        for (command, reply) in self.sessions.executed() {
+    /// Adds a run to the feed.
+    fn record(&mut self, run: &Run<'_>, new: usize) {
+        for (call, reply) in with_replies(&run.calls, &self.replies, new) {
             // Even if it was no longer due, because a replica that has lost the reply cannot know that.
-            let payload = format::unconditional(&command.payload);
+            let payload = format::unconditional(call.payload);
             // The others are internal to the executor, like a migration, or were answered with an error and had no effect.
-            if reply.is_some_and(|reply| is_executed(reply)) || decode_command::<S::Command>(payload).is_ok()
-            {
-                let ProposalId { node, incarnation, sequence } = command.id;
+            if reply.is_some_and(is_executed) || decode_command::<S::Command>(payload).is_ok() {
+                let ProposalId { node, incarnation, sequence } = call.logged.id;
                 let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
-                self.history.add((command.slot, id), payload, reply, S::FEED_BYTES);
+                self.history.add((call.logged.slot, id), payload, reply, S::FEED_BYTES);
             }
         }
+    }
+
+    /// Stores the replies of a run under their keys, and gives each repeat the reply of its first call.
+    fn complete_keys(&mut self, run: &mut Run<'_>, new: usize) {
+        if !run.keyed.is_empty() {
+            let mut keyed = run.keyed.drain(..).peekable();
+            let mut revised = Replies::default();
+            for (position, (call, reply)) in with_replies(&run.calls, &self.replies, new).enumerate() {
+                let executed =
+                    || reply.map(Vec::from).or_else(|| self.executor.kept_reply(call).map(Vec::from));
+                match keyed.next_if(|(next, _)| *next == position) {
+                    Some((_, admission)) => revised.push(&self.keys.complete(admission, executed)),
+                    None => revised.push(reply.unwrap_or_default()),
+                }
+            }
+            self.replies = revised;
+        }
+        self.keys.expire(run.state.time_ms);
+        if let Some(released) = self.keys.take_released() {
+            self.executor.release_replies(&released);
+        }
+    }
+
+    fn freeze(&self, executor: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
+        let history = (S::FEED_BYTES > 0).then(|| self.history.clone());
+        let sessions = self.ledger.freeze(executor);
+        Box::new(Frozen { state: self.state, history, keys: self.keys.freeze(), sessions })
+    }
+
+    fn salt(&self) -> Option<Salt> {
+        Some(Salt(self.ledger.salt(&*self.executor)?.0 ^ self.state.digest() ^ self.keys.digest()))
     }
 
     fn with_clock(&self, reader: Arc<dyn ParallelReader>) -> Arc<dyn ParallelReader> {
@@ -170,7 +269,7 @@ impl<S: Service> Machine<S> {
         let ask =
             |query| ask(query).inspect(|_| self.observer.iter().for_each(|observe| observe(self, None)));
         context::with_query(self.published.clone(), || match Query::parse(&query) {
-            Query::Timer => Ok(self.sessions.machine().timer()?.map(Timer::encode).unwrap_or_default()),
+            Query::Timer => Ok(self.executor.timer()?.map(Timer::encode).unwrap_or_default()),
             Query::Feed(after) if has_feed => Ok(self.history.query(after)),
             Query::Positioned(own) if has_feed => {
                 Ok(self.history.end().prepend_to(&ask(query.slice_ref(own))?))
@@ -192,125 +291,131 @@ impl<S: Service> Machine<S> {
         self.state = state;
         self.published.set_state(state);
         self.version.send_if_modified(|version| core::mem::replace(version, state.version) != state.version);
-        self.applied.send_replace(self.sessions.applied());
-    }
-
-    fn database(&mut self) -> Result<&mut dyn Persistent, MachineError> {
-        self.sessions.persistent().ok_or_else(|| MachineError::new("the service's machine is not persistent"))
+        self.applied.send_replace(self.ledger.applied());
     }
 }
 
-impl<S: Service> StateMachine for Machine<S> {
-    forward_state_machine!(self.sessions, except apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest, query, try_query, query_may_be_slow, reader, freeze_reader);
+/// Pairs the calls with their replies, of which only the last `new` exist.
+fn with_replies<'r, 'a>(
+    calls: &'r [Call<'a>],
+    replies: &'r Replies,
+    new: usize,
+) -> impl Iterator<Item = (&'r Call<'a>, Option<&'r [u8]>)> {
+    let mut replies = replies.last_of(new);
+    let held = calls.len() - new;
+    calls
+        .iter()
+        .enumerate()
+        .map(move |(position, call)| (call, (position >= held).then(|| replies.next()).flatten()))
+}
 
-    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        let skipped = scope::skipped();
-        if skipped.iter().any(|command| Entry::parse(&command.payload).is_timer()) {
-            self.published.has_skipped_timer.store(true, Relaxed);
-        }
-        self.sessions.begin(chosen.upto, &skipped);
-        let mut state = self.state;
-        let mut keyed = Vec::new();
-        let mut timer = None;
-        let mut contexts = Vec::with_capacity(chosen.commands.len());
-        for command in chosen.commands {
-            let entry = Entry::parse(&command.payload);
-            let before_ms = state.time_ms;
-            let context =
-                state.advance(command, &entry, S::VERSION).or_else(|error| command.track(|| Err(error)))?;
-            if let Entry::Raise { is_correction: true, .. } = entry {
-                self.keys.postpone(state.time_ms - before_ms);
-            }
-            let index = self.sessions.queued().len();
-            if entry.is_timer()
-                && let Some(expected) = self.published.timer_runs.begin(command.slot, state.time_ms)
-            {
-                timer = Some((index, expected));
-            }
-            self.sessions.admit(command, entry.into_session_command(&command.payload));
-            let admission = self.admit_key(index, state.time_ms);
-            contexts.extend(context.map(|context| {
-                (command.id, Stamp { has_key: matches!(admission, Some(Admission::First(_))), ..context })
-            }));
-            keyed.extend(admission.map(|admission| (index, admission)));
-        }
-        let execute = || match timer {
-            Some((index, expected)) => self.execute_observed(chosen.upto, index, &expected),
-            None => self.sessions.execute(chosen.upto),
-        };
-        let (executed, changed) = context::collect_changes(|| context::with_run(contexts, execute));
-        executed?;
+impl<S: Service> StateMachine for Machine<S> {
+    forward_state_machine!(self.executor, except applied, reaches, apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest, query, try_query, query_may_be_slow, reader, freeze_reader);
+
+    fn applied(&self) -> Slot {
+        self.ledger.applied()
+    }
+
+    fn reaches(&self) -> Slot {
+        self.executor.reaches().max(self.ledger.applied())
+    }
+
+    fn apply(&mut self, chosen: Chosen<'_>, answers: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        let mut run = self.admit(chosen)?;
+        let (executed, changed) = context::collect_changes(|| self.execute(&run));
+        let new = executed?;
         if S::FEED_BYTES > 0 {
-            self.record();
+            self.record(&run, new);
         }
-        for (index, admission) in keyed {
-            self.sessions.revise_reply(index, |executor, command, reply| {
-                self.keys.complete(admission, || {
-                    reply.cloned().or_else(|| Executor::kept_reply(&**executor, command))
-                })
-            });
-        }
-        self.keys.expire(state.time_ms);
-        if let Some(released) = self.keys.take_released() {
-            Executor::release_replies(&mut **self.sessions.machine_mut(), &released);
-        }
-        self.sessions.finish(chosen.upto, replies);
+        self.complete_keys(&mut run, new);
+        self.ledger.answer(run.upto, &mut self.replies, new, answers);
         if !chosen.commands.is_empty() {
-            self.install(state);
+            self.install(run.state);
             self.published.watchers.notify(&changed);
         }
         #[cfg(feature = "testing")]
-        self.observer.iter().for_each(|observe| observe(self, Some((chosen.commands, replies))));
+        self.observer.iter().for_each(|observe| observe(self, Some((chosen.commands, answers))));
         Ok(())
     }
 
     fn query(&self, query: Bytes) -> Bytes {
-        self.answer(query, |query| Ok(self.sessions.query(query))).unwrap_or_default()
+        self.answer(query, |query| Ok(self.executor.query(query))).unwrap_or_default()
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
-        self.answer(query, |query| self.sessions.try_query(query))
+        self.answer(query, |query| self.executor.try_query(query))
     }
 
     fn query_may_be_slow(&self, query: &[u8]) -> bool {
-        matches!(Query::parse(query), Query::Own(own) | Query::Positioned(own) if self.sessions.query_may_be_slow(own))
+        matches!(Query::parse(query), Query::Own(own) | Query::Positioned(own) if self.executor.query_may_be_slow(own))
     }
 
     fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        self.sessions.reader().map(|reader| self.with_clock(reader))
+        self.executor.reader().map(|reader| self.with_clock(reader))
     }
 
     fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        self.sessions.freeze_reader().map(|reader| self.with_clock(reader))
+        self.executor.freeze_reader().map(|reader| self.with_clock(reader))
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
-        format::payload(command).is_some_and(|payload| self.sessions.machine().may_be_slow(payload))
+        self.executor.entry_may_be_slow(command)
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        Ok(self.freeze(self.sessions.snapshot()?))
+        Ok(self.freeze(self.executor.snapshot()?))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
         let (state, history, rest) = State::read(from, S::VERSION)?;
         let (keys, mut rest) = Keys::read(rest).map_err(unreadable)?;
-        self.sessions.restore(upto, &mut rest)?;
+        self.ledger.restore(&mut *self.executor, upto, &mut rest)?;
         self.resume(upto, state, history, keys);
         Ok(())
     }
 
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
-        self.sessions.persistent()?;
+        self.executor.persistent()?;
         Some(self)
     }
 
     fn digest(&self) -> Option<u64> {
-        Some(self.sessions.digest()? ^ self.state.digest() ^ self.keys.digest())
+        Some(self.salt()?.add_to(self.executor.digest()?))
     }
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
-        Some(Box::new(FrozenDigest(self.state.digest() ^ self.keys.digest(), self.sessions.freeze_digest()?)))
+        Some(self.salt()?.add_to_source(self.executor.freeze_digest()?))
+    }
+}
+
+/// What only this project's crates need of a [`Machine`].
+pub trait MachineExt<S> {
+    /// A service that implements [`Executor`] itself.
+    fn with_executor(executor: S, limits: Limits) -> Self
+    where
+        S: Executor;
+
+    /// The executor, for a test of it.
+    fn machine(&self) -> &dyn StateMachine;
+
+    /// Likewise.
+    fn into_machine(self) -> Box<dyn StateMachine>;
+}
+
+impl<S: Service> MachineExt<S> for Machine<S> {
+    fn with_executor(executor: S, limits: Limits) -> Self
+    where
+        S: Executor,
+    {
+        Self::of(executor, limits)
+    }
+
+    fn machine(&self) -> &dyn StateMachine {
+        &*self.executor
+    }
+
+    fn into_machine(self) -> Box<dyn StateMachine> {
+        self.executor
     }
 }
 
@@ -323,36 +428,36 @@ pub fn set_time_back_to<S: Service>(machine: &mut Machine<S>, time_ms: u64) {
 /// The state is saved and replayed together with the session table.
 impl<S: Service> Persistent for Machine<S> {
     fn interpreter(&mut self) -> Option<Interpreter> {
-        self.sessions.persistent()?.interpreter()
+        ledger::interpreter(&mut *self.executor)
     }
 
     fn provenance(&mut self) -> Option<Provenance> {
-        self.sessions.persistent()?.provenance()
+        self.executor.persistent()?.provenance()
     }
 
     fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
-        self.database()?.set_provenance(provenance)
+        ledger::database(&mut *self.executor)?.set_provenance(provenance)
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        let sessions = self.database()?.checkpoint()?;
-        Ok(self.freeze(sessions))
+        let checkpoint = ledger::database(&mut *self.executor)?.checkpoint()?;
+        Ok(self.freeze(checkpoint))
     }
 
     fn checkpoint_bytes(&mut self) -> u64 {
-        self.sessions.persistent().map_or(0, Persistent::checkpoint_bytes)
+        self.executor.persistent().map_or(0, Persistent::checkpoint_bytes)
     }
 
     fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
-        self.sessions.persistent()?.file_check()
+        self.executor.persistent()?.file_check()
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
         let (state, history, rest) = State::read(from, S::VERSION)?;
         let (keys, mut rest) = Keys::read(rest).map_err(unreadable)?;
-        self.database()?.reopen(upto, &mut rest)?;
-        // The sessions ignore a checkpoint that is ahead of the database.
-        if self.sessions.applied() == upto {
+        self.ledger.reopen(&mut *self.executor, upto, &mut rest)?;
+        // The ledger ignores a checkpoint that is ahead of the database.
+        if self.ledger.applied() == upto {
             self.resume(upto, state, history, keys);
         }
         Ok(())
@@ -381,19 +486,5 @@ impl SnapshotSource for Frozen {
         self.state.write(self.history.map(History::into_page), to)?;
         self.keys.write(to)?;
         self.sessions.write_to(to)
-    }
-}
-
-/// The digest of the state and the keys, and the source of the sessions' digest.
-struct FrozenDigest(u64, Box<dyn DigestSource>);
-
-impl DigestSource for FrozenDigest {
-    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
-        Ok(self.1.compute(cancelled)? ^ self.0)
-    }
-
-    fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
-        let own = self.0;
-        Ok(self.1.compute_all(cancelled)?.map_each(|digest| digest ^ own))
     }
 }

@@ -88,7 +88,7 @@ mod effects;
 pub(crate) mod endpoint;
 mod error;
 mod evaluations;
-mod executor;
+pub(crate) mod executor;
 mod feed;
 pub(crate) mod format;
 mod gate;
@@ -105,6 +105,7 @@ mod outages;
 mod published;
 mod reader;
 pub(crate) mod replica;
+mod session;
 pub(crate) mod state;
 mod streak;
 #[cfg(all(test, feature = "testing"))]

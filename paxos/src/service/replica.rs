@@ -3,18 +3,12 @@
 use std::{
     boxed::Box,
     fmt, format,
-    future::ready,
     string::String,
     sync::{Arc, Weak},
-    time::Duration,
-    vec::Vec,
 };
 
 use bytes::Bytes;
-use tokio::{
-    sync::watch,
-    time::{self, Instant},
-};
+use tokio::sync::watch;
 
 use super::{
     format::{Query, Timer},
@@ -30,17 +24,17 @@ use super::{
 };
 use crate::{
     alarm::AlarmKind,
-    error::{ProposeError, ReadError},
+    error::ReadError,
     node::{
         Group, Node, NodeError, Read,
         ext::{GroupExt as _, NodeExt as _},
     },
     planted::{self, Bug},
-    sessions::{Batcher, ClientOptions, Link, Proposer},
+    sessions::Link,
     state_machine::StateMachine,
     support::{opaque::Opaque, unwind::caught},
     typed::{Service, decode_command, decode_query, topics::Topic},
-    types::{GroupId, Membership, NodeId, Slot},
+    types::{GroupId, Membership, Slot},
 };
 
 /// How a replica gets its first membership.
@@ -125,7 +119,7 @@ impl<S: Service> Replica<S> {
             version_of: version_of::<S>,
         };
         let local = spawn_tasks(&gate, sender, applied.clone(), topic_of::<S>);
-        Ok(Self { handle: Handle::local(local), group: gate.group.clone(), gate: Opaque::new(gate), applied })
+        Ok(Self { handle: local.into_handle(), group: gate.group.clone(), gate: Opaque::new(gate), applied })
     }
 
     /// Announces the service's version, as [`start`](Self::start) does. With [placement](crate::placement), call this
@@ -211,20 +205,6 @@ pub async fn timer<S: Service>(replica: &Replica<S>) -> Result<Option<(u64, Byte
     Ok(Timer::decode(answer).map(|timer| (timer.at_ms, timer.command)))
 }
 
-/// Accepts the commands of sessions in other processes. It rejects those that this node cannot decode, and those
-/// that need a version that is not active.
-impl<S: Service> Proposer for Replica<S> {
-    async fn propose_all(&self, commands: Vec<Bytes>, timeout: Duration) -> Vec<Result<Bytes, ProposeError>> {
-        let began = Instant::now();
-        let _ = time::timeout(timeout, self.gate.wait_until_decided(&commands)).await;
-        link(self).propose(commands, timeout.saturating_sub(began.elapsed())).await
-    }
-
-    fn node(&self) -> Option<NodeId> {
-        Some(self.group.node())
-    }
-}
-
 impl<S> Clone for Replica<S> {
     fn clone(&self) -> Self {
         Self {
@@ -256,13 +236,7 @@ fn spawn_tasks(
     tokio::spawn(leading::run(gate.clone()));
     tokio::spawn(key_monitor::run(gate.clone()));
     tokio::spawn(local::attend(group.clone(), liveness, published.clone(), sender, applied));
-    let mut options = ClientOptions::default();
-    // There is no other node to try, and the group itself follows the leader.
-    options.attempt = options.deadline;
-    let intake = Arc::new(Intake::for_handle(gate.clone()));
-    let link: Arc<dyn Link> = intake.clone();
-    let session = Batcher::spawn(options, move |_| ready(Ok(link.clone())));
-    Local::new(session, intake, group, published, topic_of)
+    Local::new(Intake::for_handle(gate.clone()), group, published, topic_of)
 }
 
 /// A panic must not end the task that serves all calls of a client.

@@ -76,9 +76,26 @@ impl State {
         entry: &Entry<'_>,
         own: u32,
     ) -> Result<Option<Stamp>, MachineError> {
+        let (time_ms, seed) = match entry.body().and_then(|body| body.stamp) {
+            Some(stamp) if self.version > 0 && command.ballot == self.continuity.serving => stamp,
+            stamp => return self.advance_slowly(command, entry, stamp, own),
+        };
+        self.tick(time_ms);
+        Ok(Some(Stamp { seed, ..self.stamp(0) }))
+    }
+
+    /// For an entry that may end an outage, or has no stamp.
+    #[inline(never)]
+    fn advance_slowly(
+        &mut self,
+        command: &ApplyCommand,
+        entry: &Entry<'_>,
+        stamp: Option<(u64, u64)>,
+        own: u32,
+    ) -> Result<Option<Stamp>, MachineError> {
         let mut outage = (command.ballot != self.continuity.serving).then_some(Uptime::UNKNOWN);
         let before = *self;
-        let (time_ms, seed) = match (entry, entry.body().and_then(|body| body.stamp)) {
+        let (time_ms, seed) = match (entry, stamp) {
             (&Entry::Raise { version, time_ms, uptime, .. }, _) => {
                 self.version = self.version.max(supported(version, own)?);
                 self.continuity.serving = command.ballot;
@@ -92,7 +109,7 @@ impl State {
                      the node from its peers",
                 ));
             }
-            (Entry::Other, _) if self.version == 0 && Command::decode(&command.payload).is_none() => {
+            (Entry::Other, _) if self.version == 0 && Command::parse(&command.payload).is_none() => {
                 return Err(MachineError::new(format!(
                     "slot {} holds a command without a session: a `service::Machine` can only take over a group \
                      that has always run in `Sessions`",
@@ -104,13 +121,18 @@ impl State {
         if self.version == 0 {
             return Ok(None);
         }
-        self.time_ms = self.time_ms.max(time_ms.min(MAX_TIME_MS));
-        self.continuity.token =
-            self.continuity.token.saturating_add(1).max(self.time_ms * TOKENS_PER_MILLISECOND);
+        self.tick(time_ms);
         if let Some(uptime) = outage.filter(|_| !planted::is(Bug::OutageGoesUnnoticed)) {
             self.end_outage(uptime, &before);
         }
         Ok(Some(Stamp { seed, ..self.stamp(0) }))
+    }
+
+    #[inline]
+    fn tick(&mut self, time_ms: u64) {
+        self.time_ms = self.time_ms.max(time_ms.min(MAX_TIME_MS));
+        self.continuity.token =
+            self.continuity.token.saturating_add(1).max(self.time_ms * TOKENS_PER_MILLISECOND);
     }
 
     fn end_outage(&mut self, uptime: Uptime, before: &Self) {
@@ -144,18 +166,11 @@ impl State {
     }
 
     /// The context at `clock_ms`, or at the latest command if that is later.
+    #[inline]
     pub(super) fn stamp(&self, clock_ms: u64) -> Stamp {
         let Continuity { token, since_ms, downtime_ms, .. } = self.continuity;
         let time_ms = self.time_ms.max(clock_ms.min(MAX_TIME_MS));
-        Stamp {
-            time_ms,
-            seed: 0,
-            token,
-            since_ms: since_ms.min(time_ms),
-            downtime_ms,
-            version: self.version,
-            has_key: false,
-        }
+        Stamp { time_ms, seed: 0, token, since_ms: since_ms.min(time_ms), downtime_ms, version: self.version }
     }
 
     /// The time of a new version. It overtakes the tokens, so that those of all replicas continue from it.

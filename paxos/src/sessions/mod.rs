@@ -57,17 +57,17 @@
 //! database's slot pass through the session table without being executed again. Their replies are lost, so
 //! this replica answers a retry of one with [`ReplyDropped`](Answer::ReplyDropped).
 
-mod answers;
 #[cfg(feature = "runtime")]
 pub(crate) mod batcher;
+mod cache;
 #[cfg(feature = "runtime")]
 mod client;
+pub(crate) mod ledger;
 mod limits;
 mod machine;
 mod pages;
 #[cfg(feature = "runtime")]
 mod proposer;
-mod replies;
 mod snapshot;
 mod table;
 #[cfg(all(test, feature = "testing"))]
@@ -81,7 +81,8 @@ pub(crate) use self::batcher::{Batcher, Link, Outcomes};
 pub(crate) use self::wire::BARE;
 #[cfg(feature = "runtime")]
 pub use self::{
-    client::{ClientOptions, SessionClient, SessionError},
+    batcher::{ClientOptions, SessionError},
+    client::SessionClient,
     proposer::Proposer,
 };
 pub use self::{

@@ -1,9 +1,9 @@
 //! A copy-on-write array of per-session data.
 
 use alloc::{sync::Arc, vec::Vec};
-use core::array;
+use core::{array, mem};
 
-/// A session's index in the table and in [`Replies`](super::replies::Replies). It is reused after the session
+/// A session's index in the table and in [`Cache`](super::cache::Cache). It is reused after the session
 /// ends.
 pub(super) type SessionIndex = u32;
 
@@ -13,38 +13,47 @@ const ITEMS_PER_PAGE: usize = 64;
 /// One item per session index. Cloning takes microseconds, because a page is copied only when it is written
 /// to.
 #[derive(Clone, Debug)]
-pub(super) struct Pages<T>(Vec<Arc<[T; ITEMS_PER_PAGE]>>);
+pub(super) struct Pages<T> {
+    pages: Vec<Arc<[T; ITEMS_PER_PAGE]>>,
+    /// The item that was written last is outside its page, because the next command usually writes it too, and writing to a
+    /// page takes an atomic operation.
+    open: Option<(SessionIndex, T)>,
+}
 
 impl<T: Clone + Default> Pages<T> {
     pub(super) const fn new() -> Self {
-        Self(Vec::new())
+        Self { pages: Vec::new(), open: None }
     }
 
     /// `None` if nothing was ever written to the page that holds `index`.
     pub(super) fn get(&self, index: SessionIndex) -> Option<&T> {
-        let index = index as usize;
-        self.0.get(index / ITEMS_PER_PAGE)?.get(index % ITEMS_PER_PAGE)
-    }
-
-    pub(super) fn get_mut(&mut self, index: SessionIndex) -> &mut T {
-        let index = index as usize;
-        let page = index / ITEMS_PER_PAGE;
-        if self.0.len() <= page {
-            self.grow(page + 1);
+        match &self.open {
+            Some((open, item)) if *open == index => Some(item),
+            _ => self.pages.get(index as usize / ITEMS_PER_PAGE)?.get(index as usize % ITEMS_PER_PAGE),
         }
-        &mut Arc::make_mut(&mut self.0[page])[index % ITEMS_PER_PAGE]
     }
 
-    #[cold]
-    fn grow(&mut self, pages: usize) {
-        let empty = || Arc::new(array::from_fn(|_| T::default()));
-        self.0.resize_with(pages, empty);
+    #[inline]
+    pub(super) fn get_mut(&mut self, index: SessionIndex) -> &mut T {
+        if let Some((other, item)) = self.open.take_if(|(open, _)| *open != index) {
+            *in_page(&mut self.pages, other) = item;
+        }
+        &mut self.open.get_or_insert_with(|| (index, mem::take(in_page(&mut self.pages, index)))).1
     }
 
     /// The items of all pages, in index order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (SessionIndex, &T)> {
-        (0..).zip(self.0.iter().flat_map(|page| page.iter()))
+        (0..).map_while(|index| Some((index, self.get(index)?)))
     }
+}
+
+#[inline(never)]
+fn in_page<T: Clone + Default>(pages: &mut Vec<Arc<[T; ITEMS_PER_PAGE]>>, index: SessionIndex) -> &mut T {
+    let page = index as usize / ITEMS_PER_PAGE;
+    if pages.len() <= page {
+        pages.resize_with(page + 1, || Arc::new(array::from_fn(|_| T::default())));
+    }
+    &mut Arc::make_mut(&mut pages[page])[index as usize % ITEMS_PER_PAGE]
 }
 
 #[cfg(test)]

@@ -19,15 +19,16 @@ use std::{
 };
 
 use super::{
+    cache::{Cache, CachedReply, SessionReplies},
     limits::Limits,
     pages::{Pages, SessionIndex},
-    replies::{CachedReply, Replies, SessionReplies},
     table::{ClockOffset, MAX_CLOCK_MS, Session, Table},
     wire::{Answer, SessionId},
 };
 use crate::{
     planted::{self, Bug},
     state_machine::{MachineError, SnapshotSource},
+    support::small_bytes::SmallBytes,
     varint,
 };
 
@@ -52,7 +53,7 @@ pub(super) fn freeze(
     limits: Limits,
     hash: u64,
     table: &Table,
-    replies: &Replies,
+    replies: &Cache,
     machine: Box<dyn SnapshotSource>,
 ) -> Box<dyn SnapshotSource> {
     let table = if planted::is(Bug::SessionTableNotInSnapshot) { &Table::new(limits) } else { table };
@@ -155,7 +156,7 @@ fn read_encoded(from: &mut dyn Read) -> Result<Vec<u8>, MachineError> {
 pub(super) struct Tables {
     pub(super) hash: u64,
     pub(super) table: Table,
-    pub(super) replies: Replies,
+    pub(super) replies: Cache,
 }
 
 impl Tables {
@@ -215,7 +216,7 @@ impl Tables {
             }
         }
         ensure(from.is_empty(), "bytes after the last session")?;
-        let mut replies = Replies::new(limits);
+        let mut replies = Cache::new(limits);
         ensure(replies.restore(cached), "replies that exceed the limits")?;
         Ok(Self { hash, table, replies })
     }
@@ -254,7 +255,7 @@ fn read_replies(from: &mut &[u8]) -> Result<Vec<CachedReply>, MachineError> {
         let age = number(from)?;
         let length = size(from)?;
         let reply = from.split_off(..length).ok_or_else(cut)?;
-        Ok(CachedReply { sequence, age, reply: Answer::wrap(reply) })
+        Ok(CachedReply { sequence, age, reply: SmallBytes::Shared(Answer::wrap(reply)) })
     };
     ascending(from, cached, |cached| cached.sequence)
 }

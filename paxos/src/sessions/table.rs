@@ -200,8 +200,9 @@ impl Table {
         }
     }
 
-    /// Opens a session, after evicting those that have expired or exceed the limit.
-    pub(super) fn open(&mut self, ttl_ms: u64, stamp_ms: u64, steps: &mut Vec<Step>) {
+    /// Opens a session, after evicting those that have expired or exceed the limit. Like `close` and `call`, it returns
+    /// the step that answers the command, and pushes those for the sessions that have ended.
+    pub(super) fn open(&mut self, ttl_ms: u64, stamp_ms: u64, steps: &mut Vec<Step>) -> Step {
         if self.clock_ms == 0 {
             self.clock_ms = stamp_ms.clamp(1, MAX_CLOCK_MS);
             self.opening = ClockOffset::new(stamp_ms, self.clock_ms);
@@ -224,27 +225,28 @@ impl Table {
             next: 1,
             ..Session::default()
         });
-        steps.push(Step::Answer(Answer::Opened(self.last_id)));
+        Step::Answer(Answer::Opened(self.last_id))
     }
 
-    pub(super) fn close(&mut self, id: SessionId, stamp_ms: u64, steps: &mut Vec<Step>) {
+    pub(super) fn close(&mut self, id: SessionId, stamp_ms: u64, steps: &mut Vec<Step>) -> Step {
         if let Some(index) = self.index_of(id) {
             let session = self.sessions.get_mut(index);
             self.clock_ms = session.clock_offset.advance(stamp_ms, self.clock_ms);
             self.remove(index, steps);
         }
-        steps.push(Step::Answer(Answer::Closed));
+        Step::Answer(Answer::Closed)
     }
 
-    pub(super) fn call(&mut self, call: &Call, steps: &mut Vec<Step>) {
+    #[inline]
+    pub(super) fn call(&mut self, call: &Call, steps: &mut Vec<Step>) -> Step {
         let Some(index) = self.index_of(call.session) else {
-            return steps.push(Step::Answer(Answer::Expired));
+            return Step::Answer(Answer::Expired);
         };
         let session = self.sessions.get_mut(index);
         self.clock_ms = session.clock_offset.advance(call.stamp_ms, self.clock_ms);
         if session.is_expired(self.clock_ms) {
             self.remove(index, steps);
-            return steps.push(Step::Answer(Answer::Expired));
+            return Step::Answer(Answer::Expired);
         }
         session.used_ms = self.clock_ms;
         if session.used != self.uses {
@@ -257,18 +259,18 @@ impl Table {
         let sequence = call.sequence;
         let acked = session.acked.max(call.acked);
         if sequence < acked {
-            return steps.push(Step::Answer(Answer::Stale));
+            return Step::Answer(Answer::Stale);
         }
         let end = acked.saturating_add(self.limits.max_window);
         if sequence >= end {
-            return steps.push(Step::Answer(Answer::BeyondWindow { end }));
+            return Step::Answer(Answer::BeyondWindow { end });
         }
         session.ack(acked);
-        steps.push(if session.is_executed(sequence) {
+        if session.is_executed(sequence) {
             Step::Repeat { index, sequence, acked }
         } else {
             session.execute(sequence);
             Step::Execute { index, sequence, acked }
-        });
+        }
     }
 }

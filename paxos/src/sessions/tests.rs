@@ -132,7 +132,7 @@ fn snapshot(machine: &Machine) -> Vec<u8> {
 
 fn swap(machine: &mut Machine) {
     let bytes = snapshot(machine);
-    let mut copy = Sessions::with_limits(Counter::default(), machine.limits);
+    let mut copy = Sessions::with_limits(Counter::default(), machine.ledger.limits);
     copy.restore(machine.applied(), &mut &bytes[..]).unwrap();
     assert_eq!(copy.digest(), machine.digest());
     assert_eq!(snapshot(&copy), bytes);

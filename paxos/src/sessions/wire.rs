@@ -15,10 +15,10 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use bytes::{BufMut, Bytes};
+use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::varint;
+use crate::{state_machine::replies::Replies, varint};
 
 /// Identifies a session within a group. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -74,17 +74,16 @@ impl Call {
     /// Encodes the header followed by `payload`.
     pub fn encode(&self, payload: &[u8]) -> Bytes {
         let mut command = Vec::with_capacity(Self::MAX_BYTES + payload.len());
-        self.put(&mut command);
-        command.extend_from_slice(payload);
+        Command::Call(*self, payload).put(&mut command);
         command.into()
     }
 }
 
-/// A log command for a [`Sessions`](super::Sessions) machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+/// A log command for a [`Sessions`](super::Sessions) machine, which owns or borrows its payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command<P = Bytes> {
     /// A command within a session: the header, and the payload for the inner machine.
-    Call(Call, Bytes),
+    Call(Call, P),
     /// Opens a session and is answered with [`Answer::Opened`]. A retry may open a second session, and the
     /// unused one then expires.
     Open {
@@ -101,7 +100,7 @@ pub enum Command {
         stamp_ms: u64,
     },
     /// A command without a session. It is not deduplicated.
-    Bare(Bytes),
+    Bare(P),
 }
 
 const CALL: u8 = 0;
@@ -112,36 +111,37 @@ pub(crate) const BARE: u8 = 3;
 impl Command {
     /// The bytes to propose.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = Vec::new();
-        match self {
-            Self::Call(call, payload) => return call.encode(payload),
-            Self::Open { ttl_ms, stamp_ms } => {
-                bytes.push(OPEN);
-                varint::put(&mut bytes, *ttl_ms);
-                varint::put(&mut bytes, *stamp_ms);
-            }
-            Self::Close { session, stamp_ms } => {
-                bytes.push(CLOSE);
-                varint::put(&mut bytes, session.0);
-                varint::put(&mut bytes, *stamp_ms);
-            }
-            Self::Bare(payload) => {
-                bytes.push(BARE);
-                bytes.extend_from_slice(payload);
-            }
-        }
+        let command = self.map(|payload| &**payload);
+        let mut bytes = Vec::with_capacity(command.max_bytes());
+        command.put(&mut bytes);
         bytes.into()
     }
 
     /// Decodes a command without copying its payload. `None` if the bytes are malformed.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
+        Some(Command::parse(bytes)?.map(|payload| bytes.slice_ref(payload)))
+    }
+}
+
+impl<P> Command<P> {
+    fn map<'a, Q>(&'a self, convert: impl FnOnce(&'a P) -> Q) -> Command<Q> {
+        match *self {
+            Self::Call(call, ref payload) => Command::Call(call, convert(payload)),
+            Self::Open { ttl_ms, stamp_ms } => Command::Open { ttl_ms, stamp_ms },
+            Self::Close { session, stamp_ms } => Command::Close { session, stamp_ms },
+            Self::Bare(ref payload) => Command::Bare(convert(payload)),
+        }
+    }
+}
+
+impl<'a> Command<&'a [u8]> {
+    /// Like [`decode`](Command::decode), for borrowed bytes.
+    #[inline]
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (kind, mut rest) = bytes.split_first()?;
         let command = match *kind {
-            CALL => {
-                return Call::split(bytes)
-                    .map(|(call, payload)| Self::Call(call, bytes.slice(bytes.len() - payload.len()..)));
-            }
-            BARE => return Some(Self::Bare(bytes.slice(1..))),
+            CALL => return Call::split(bytes).map(|(call, payload)| Self::Call(call, payload)),
+            BARE => return Some(Self::Bare(rest)),
             OPEN => Self::Open { ttl_ms: varint::take(&mut rest)?, stamp_ms: varint::take(&mut rest)? },
             CLOSE => Self::Close {
                 session: SessionId(varint::take(&mut rest)?),
@@ -150,6 +150,41 @@ impl Command {
             _ => return None,
         };
         rest.is_empty().then_some(command)
+    }
+
+    /// Like [`encode`](Command::encode) for each command, in one allocation.
+    pub fn encode_all(commands: &[Self]) -> Vec<Bytes> {
+        let mut buffer = BytesMut::with_capacity(commands.iter().map(Self::max_bytes).sum());
+        let encode = |command: &Self| {
+            command.put(&mut buffer);
+            buffer.split().freeze()
+        };
+        commands.iter().map(encode).collect()
+    }
+
+    /// An upper bound on the encoded length.
+    pub(crate) const fn max_bytes(&self) -> usize {
+        Call::MAX_BYTES
+            + if let Self::Call(_, payload) | Self::Bare(payload) = self { payload.len() } else { 0 }
+    }
+
+    pub(crate) fn put(&self, to: &mut impl BufMut) {
+        let mut numbers = |kind, numbers: [u64; 2]| {
+            to.put_u8(kind);
+            numbers.into_iter().for_each(|number| varint::put(to, number));
+        };
+        match *self {
+            Self::Open { ttl_ms, stamp_ms } => numbers(OPEN, [ttl_ms, stamp_ms]),
+            Self::Close { session, stamp_ms } => numbers(CLOSE, [session.0, stamp_ms]),
+            Self::Call(call, payload) => {
+                call.put(to);
+                to.put_slice(payload);
+            }
+            Self::Bare(payload) => {
+                to.put_u8(BARE);
+                to.put_slice(payload);
+            }
+        }
     }
 }
 
@@ -202,7 +237,7 @@ pub enum Answer {
 
 impl Answer {
     /// The first byte of an encoded [`Answer::Reply`].
-    pub(super) const REPLY: u8 = 0;
+    pub(super) const REPLY: u8 = Replies::TAG;
 
     /// The encoded answer to a retry of a skipped command.
     pub(super) const SKIPPED: &[u8] = &[8];

@@ -6,6 +6,8 @@ pub mod directory;
 pub(crate) mod hash;
 #[cfg(feature = "runtime")]
 pub(crate) mod opaque;
+#[cfg(feature = "std")]
+pub(crate) mod small_bytes;
 pub(crate) mod splitmix;
 #[cfg(feature = "runtime")]
 pub(crate) mod text;

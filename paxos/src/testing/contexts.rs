@@ -25,7 +25,6 @@ impl QueryClock for Slot {
         let time_ms = millis(self.0);
         let since_ms = millis(self.0 - self.0 % SLOTS_PER_OUTAGE);
         Stamp {
-            has_key: false,
             time_ms,
             seed: 0,
             token: time_ms * TOKENS_PER_MILLISECOND,

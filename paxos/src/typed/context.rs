@@ -2,7 +2,11 @@
 //!
 //! It is thread-local, because it has to reach the service through wrappers and traits that know nothing about it.
 
-use core::{cell::RefCell, fmt::Display, mem};
+use core::{
+    cell::{Cell, RefCell},
+    fmt::Display,
+    mem,
+};
 use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -34,7 +38,7 @@ pub struct Context {
 }
 
 /// A [`Context`] as the log has it. Most commands never ask for theirs, so it is converted only on demand.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     pub(crate) time_ms: u64,
     pub(crate) seed: u64,
@@ -42,8 +46,6 @@ pub(crate) struct Stamp {
     pub(crate) since_ms: u64,
     pub(crate) downtime_ms: u64,
     pub(crate) version: u32,
-    /// Whether the command has an idempotency key.
-    pub(crate) has_key: bool,
 }
 
 impl Stamp {
@@ -65,25 +67,22 @@ pub(crate) trait QueryClock: Send + Sync {
     fn read(&self) -> Stamp;
 }
 
-#[derive(Clone, Copy)]
-enum Current {
-    Logged(Stamp),
-    Given(Context),
-}
-
 struct Scope {
-    /// The contexts of a run's commands, in order.
+    /// The contexts of a run's commands, in order, for a machine that does not get them with the commands.
     run: Vec<(ProposalId, Stamp)>,
     /// Where the next command probably is. A machine may skip duplicates, or start the run again.
     next: usize,
-    command: Option<Current>,
+    /// That of [`Context::scope`]. The stamp of a command within it takes precedence.
+    given: Option<Context>,
     query: Option<Arc<dyn QueryClock>>,
     changed: Changed,
 }
 
 std::thread_local! {
     static SCOPE: RefCell<Scope> =
-        const { RefCell::new(Scope { run: Vec::new(), next: 0, command: None, query: None, changed: Changed::All }) };
+        const { RefCell::new(Scope { run: Vec::new(), next: 0, given: None, query: None, changed: Changed::All }) };
+    /// That of the command that is being applied. It is apart from the scope, because it is set so often.
+    static STAMP: Cell<Option<Stamp>> = const { Cell::new(None) };
 }
 
 /// Runs `call` with `value` in a field of the scope, and restores the field even after a panic.
@@ -98,6 +97,22 @@ fn with<V, T>(field: impl Fn(&mut Scope) -> &mut V, value: V, call: impl FnOnce(
     }
 
     let _restore = Restore(SCOPE.with_borrow_mut(|scope| mem::replace(field(scope), value)), field);
+    call()
+}
+
+/// Likewise for the stamp.
+#[inline]
+fn replacing_stamp<T>(stamp: Option<Stamp>, call: impl FnOnce() -> T) -> T {
+    struct Restore(Option<Stamp>);
+
+    impl Drop for Restore {
+        #[inline]
+        fn drop(&mut self) {
+            STAMP.set(self.0);
+        }
+    }
+
+    let _restore = Restore(STAMP.replace(stamp));
     call()
 }
 
@@ -116,15 +131,12 @@ impl Context {
 
     /// The context of the command that this thread is applying, if it has one.
     pub fn current() -> Option<Self> {
-        Some(match SCOPE.with_borrow(|scope| scope.command)? {
-            Current::Logged(stamp) => stamp.context(),
-            Current::Given(context) => context,
-        })
+        STAMP.get().map(Stamp::context).or_else(|| SCOPE.with_borrow(|scope| scope.given))
     }
 
     /// Runs `test` with this context, so that it can call a service's `apply` without a [`Machine`](crate::service::Machine).
     pub fn scope<T>(self, test: impl FnOnce() -> T) -> T {
-        with(|scope| &mut scope.command, Some(Current::Given(self)), test)
+        with(|scope| &mut scope.given, Some(self), || replacing_stamp(None, test))
     }
 }
 
@@ -241,24 +253,19 @@ pub(crate) fn with_run<T>(contexts: Vec<(ProposalId, Stamp)>, apply: impl FnOnce
     with(|scope| &mut scope.run, contexts, apply)
 }
 
-/// For the command of the current run that was executed last.
-pub(crate) fn has_key(id: ProposalId) -> bool {
-    SCOPE.with_borrow(|Scope { run, next, .. }| {
-        run.get(next.wrapping_sub(1)).is_some_and(|(last, stamp)| *last == id && stamp.has_key)
+/// The context of a command of the current run, if it has one.
+pub(crate) fn find(id: ProposalId) -> Option<Stamp> {
+    SCOPE.with_borrow_mut(|Scope { run, next, .. }| {
+        let indexed = run.iter().enumerate();
+        let mut from_next = indexed.clone().skip(*next).chain(indexed);
+        let (index, (_, stamp)) = from_next.find(|(_, (other, _))| *other == id)?;
+        *next = index + 1;
+        Some(*stamp)
     })
 }
 
-/// Runs `execute` in the context of a command of the current run, if it has one.
-pub(crate) fn with_command<T>(id: ProposalId, execute: impl FnOnce() -> T) -> T {
-    let context = SCOPE.with_borrow_mut(|Scope { run, next, .. }| {
-        let indexed = run.iter().enumerate();
-        let mut from_next = indexed.clone().skip(*next).chain(indexed);
-        let (index, (_, context)) = from_next.find(|(_, (other, _))| *other == id)?;
-        *next = index + 1;
-        Some(*context)
-    });
-    match context {
-        Some(stamp) => with(|scope| &mut scope.command, Some(Current::Logged(stamp)), execute),
-        None => execute(),
-    }
+/// Runs `execute` in the context of a command, if that has one.
+#[inline]
+pub(crate) fn with_stamp<T>(stamp: Option<Stamp>, execute: impl FnOnce() -> T) -> T {
+    replacing_stamp(stamp.or_else(|| STAMP.get()), execute)
 }

@@ -32,7 +32,8 @@ pub(crate) fn has_unstable_order<C: Serialize + DeserializeOwned>(command: &[u8]
     let own = of_bytes(command);
     let changes = |round| {
         let decoded: C = codec::read_command(command).ok()?;
-        let encoded = if round == 0 { encode(&decoded)? } else { codec::write_command(&decoded).ok()?.0 };
+        let encoded =
+            if round == 0 { encode(&decoded)? } else { codec::write_command(&decoded).ok()?.0.into() };
         Some(of_bytes(&encoded) != own)
     };
     let rounds = (MAX_ROUND_TRIP_BYTES / command.len().max(1)).clamp(2, ROUND_TRIPS);

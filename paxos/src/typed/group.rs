@@ -14,6 +14,7 @@ use super::{OK, Outcome, Service, codec, read_command, write_command};
 use crate::{
     error::{ProposeError, ReadError},
     node::{Group, Read},
+    support::small_bytes::SmallBytes,
 };
 
 /// Why a typed call failed.
@@ -38,11 +39,13 @@ pub enum TypedError {
 ///
 /// [`Malformed`](TypedError::Malformed) if the bytes would not decode to the same command.
 pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Bytes, TypedError> {
-    check_command(command).map(|(bytes, _)| bytes)
+    check_command(command).map(|(bytes, _)| bytes.into())
 }
 
 /// Also returns the command as the replicas will decode it.
-pub(crate) fn check_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<(Bytes, C), TypedError> {
+pub(crate) fn check_command<C: Serialize + DeserializeOwned>(
+    command: &C,
+) -> Result<(SmallBytes, C), TypedError> {
     write_command(command)
         .map_err(|error| TypedError::Malformed(format!("the command cannot be replicated: {error}")))
 }

@@ -11,10 +11,10 @@ use std::{
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Outcome, TypedStateMachine, codec, context, digest, read_command};
+use super::{Outcome, TypedStateMachine, call::Call, codec, context, digest, read_command};
 use crate::{
-    state_machine::{ApplyCommand, MachineError, QueryError},
-    types::{ProposalId, Slot},
+    state_machine::{ApplyCommand, MachineError, QueryError, replies::Replies},
+    types::Slot,
 };
 
 /// Precedes the command of a timer that release 0.2.4 has logged. No service can decode this CBOR array.
@@ -70,16 +70,6 @@ pub trait Service: 'static {
     fn next_timer(&self) -> Result<Option<(SystemTime, Self::Command)>, QueryError> {
         Ok(None)
     }
-
-    /// The reply that a database has stored for a command; see `KeptReplies`.
-    #[doc(hidden)]
-    fn kept_reply(&self, _command: &ApplyCommand) -> Option<Bytes> {
-        None
-    }
-
-    /// The replies of these commands are no longer retained, so the database should delete them.
-    #[doc(hidden)]
-    fn release_replies(&mut self, _commands: &[(Slot, ProposalId)]) {}
 }
 
 #[diagnostic::do_not_recommend]
@@ -166,15 +156,17 @@ impl<S: Service> Dispatcher<S> {
         command: &ApplyCommand,
         execute: impl FnOnce(S::Command) -> Result<S::Reply, MachineError>,
     ) -> Result<Bytes, MachineError> {
-        command.track(|| context::with_command(command.id, || self.dispatch(command, execute)))
+        let call = Call::of(command);
+        call.enter(|| Ok(self.dispatch(&call, execute)?.encode()))
     }
 
+    #[inline]
     fn dispatch(
         &self,
-        command: &ApplyCommand,
+        &Call { logged: command, payload, .. }: &Call<'_>,
         execute: impl FnOnce(S::Command) -> Result<S::Reply, MachineError>,
-    ) -> Result<Bytes, MachineError> {
-        let reply = match read_command(&command.payload) {
+    ) -> Result<Outcome<S::Reply>, MachineError> {
+        Ok(match read_command(payload) {
             Ok(decoded) => {
                 if self.skipped.contains(&command.slot) {
                     tracing::warn!(
@@ -185,7 +177,7 @@ impl<S: Service> Dispatcher<S> {
                 Outcome::Ok(execute(decoded)?)
             }
             // No version can decode it, so every replica gives the same reply.
-            Err(why) if !codec::is_value(&command.payload) => Outcome::Err(why.to_string()),
+            Err(why) if !codec::is_value(payload) => Outcome::Err(why.to_string()),
             Err(why) if self.skipped.contains(&command.slot) => Outcome::Err(why.to_string()),
             Err(why) => {
                 return Err(MachineError::new(format!(
@@ -194,8 +186,7 @@ impl<S: Service> Dispatcher<S> {
                     slot = command.slot
                 )));
             }
-        };
-        Ok(reply.encode())
+        })
     }
 
     /// Decodes `query`, passes it to `answer` and encodes the result. An undecodable query gets an error
@@ -213,39 +204,48 @@ impl<S: Service> Dispatcher<S> {
     }
 }
 
-/// [`Dispatcher::apply`] for the kinds of state that had timers in release 0.2.4. Its leaders logged a command that
-/// is executed only if the `timer` of each replica still returns it.
-pub fn apply_with_timer<S: Service, T>(
+/// [`Dispatcher::apply`] for a call, whose reply it pushes.
+#[inline]
+pub fn execute_call<S: Service, T>(
     dispatcher: &Dispatcher<S>,
     state: &mut T,
-    logged: &ApplyCommand,
+    call: &Call<'_>,
+    replies: &mut Replies,
     timer: impl FnOnce(&mut T) -> Result<Option<(SystemTime, S::Command)>, MachineError>,
     execute: impl FnOnce(&mut T, S::Command) -> Result<S::Reply, MachineError>,
-) -> Result<Bytes, MachineError> {
-    let Some(proposed) = logged.payload.strip_prefix(IF_DUE) else {
-        return dispatcher.apply(logged, |command| execute(state, command));
-    };
-    let run = || {
-        let unknown = |_| {
-            MachineError::outdated(
-                "the log has the command of a timer that this release of the service lacks",
-            )
+) -> Result<(), MachineError> {
+    call.enter(|| {
+        let outcome = match call.payload.strip_prefix(IF_DUE) {
+            None => dispatcher.dispatch(call, |command| execute(state, command))?,
+            Some(proposed) => match if_due::<S>(proposed, || timer(state))? {
+                Some(command) => Outcome::Ok(execute(state, command)?),
+                None => Outcome::Err("no such timer".into()),
+            },
         };
-        let command: S::Command = read_command(proposed).map_err(unknown)?;
-        let outcome = match timer(state)?.filter(|(at, _)| *at <= context::now()) {
-            Some((_, due)) if digest(&due) == digest(&command) => Outcome::Ok(execute(state, command)?),
-            // A guess could differ from what the other replicas have done.
-            Some((_, due)) if S::version_of(&due) > context::version() => {
-                return Err(MachineError::outdated(
-                    "a node of release 0.2.4 has logged a timer's command, which this program cannot check, because its \
-                     `timer` returns a command of an inactive version without asking `service::version()`",
-                ));
-            }
-            _ => Outcome::Err("no such timer".into()),
-        };
-        Ok(outcome.encode())
+        replies.push_with(|bytes| outcome.append_to(bytes));
+        Ok(())
+    })
+}
+
+/// The leaders of release 0.2.4 logged a command that is executed only if the `timer` of each replica still returns it.
+#[cold]
+fn if_due<S: Service>(
+    proposed: &[u8],
+    timer: impl FnOnce() -> Result<Option<(SystemTime, S::Command)>, MachineError>,
+) -> Result<Option<S::Command>, MachineError> {
+    let unknown = |_| {
+        MachineError::outdated("the log has the command of a timer that this release of the service lacks")
     };
-    logged.track(|| context::with_command(logged.id, run))
+    let command: S::Command = read_command(proposed).map_err(unknown)?;
+    match timer()?.filter(|(at, _)| *at <= context::now()) {
+        Some((_, due)) if digest(&due) == digest(&command) => Ok(Some(command)),
+        // A guess could differ from what the other replicas have done.
+        Some((_, due)) if S::version_of(&due) > context::version() => Err(MachineError::outdated(
+            "a node of release 0.2.4 has logged a timer's command, which this program cannot check, because its \
+             `timer` returns a command of an inactive version without asking `service::version()`",
+        )),
+        _ => Ok(None),
+    }
 }
 
 impl<S> Default for Dispatcher<S> {

@@ -9,7 +9,9 @@ use std::{
 use bytes::Bytes;
 use paxos::{
     ApplyCommand, Ballot, Chosen, NodeId, ProposalId, ProposeError, StateMachine,
-    sessions::{ClientOptions, Command, Limits, Proposer, SessionClient, SessionError, Sessions},
+    sessions::{
+        Answer, ClientOptions, Command, Limits, Proposer, SessionClient, SessionError, SessionId, Sessions,
+    },
 };
 
 use crate::list::List;
@@ -40,6 +42,8 @@ struct State {
     behaviors: [VecDeque<Behavior>; 2],
     delayed: Vec<Bytes>,
     asked: Vec<u64>,
+    /// The last one that was opened.
+    session: SessionId,
 }
 
 impl State {
@@ -57,6 +61,9 @@ impl State {
         let mut replies = Vec::new();
         let commands = &commands;
         self.machine.apply(Chosen { upto, commands }, &mut replies).unwrap();
+        if let Some(Answer::Opened(session)) = replies.first().and_then(Answer::decode) {
+            self.session = session;
+        }
         replies
     }
 }
@@ -113,6 +120,7 @@ impl Log {
             behaviors: [VecDeque::new(), VecDeque::new()],
             delayed: Vec::new(),
             asked: Vec::new(),
+            session: SessionId::default(),
         })))
     }
 
@@ -138,10 +146,10 @@ impl Log {
         std::mem::take(&mut self.0.lock().unwrap().asked)
     }
 
-    fn close_behind_the_clients_back(&self, client: &SessionClient<FakeNode>) {
-        let session = client.session().unwrap();
-        let close = Command::Close { session, stamp_ms: 0 };
-        self.0.lock().unwrap().apply(vec![close.encode()]);
+    fn close_behind_the_clients_back(&self) {
+        let mut state = self.0.lock().unwrap();
+        let close = Command::Close { session: state.session, stamp_ms: 0 };
+        state.apply(vec![close.encode()]);
     }
 }
 
@@ -270,16 +278,14 @@ async fn a_new_session_retries_only_commands_that_definitely_did_not_execute() {
     let log = Log::new(Limits::default());
     let client = log.client();
     client.call("a").await.unwrap();
-    let before = client.session();
-    log.close_behind_the_clients_back(&client);
+    log.close_behind_the_clients_back();
     assert_eq!(client.call("b").await.unwrap(), "2");
-    assert_ne!(client.session(), before);
 
     log.behaviors(1, [Behavior::LoseReply]);
     let closer = log.clone();
     let (called, ()) = tokio::join!(client.call("c"), async {
         tokio::task::yield_now().await;
-        closer.close_behind_the_clients_back(&client);
+        closer.close_behind_the_clients_back();
     });
     assert_eq!(called, Err(SessionError::Unknown), "the command may have executed in the closed session");
     assert_eq!(log.effects(), "a b c");

@@ -11,7 +11,7 @@ use paxos::{
         service::{LeaderHistory, poll},
     },
     service::{self, Cursor, Endpoint, Handle, UnavailableCause},
-    sessions::SessionError,
+    sessions::{Command, SessionError},
     transport::Peer,
     typed::Service,
 };
@@ -275,12 +275,13 @@ struct Routed {
 }
 
 impl Link for Routed {
-    fn propose(&self, commands: Vec<Bytes>, limit: Duration) -> Outcomes {
+    fn propose(&self, commands: &[Command<&[u8]>], limit: Duration) -> Outcomes {
         let count = commands.len();
         if limit.is_zero() {
             return Box::pin(ready(vec![Err(ProposeError::Expired); count]));
         }
         let connection = self.connection.clone();
+        let commands = Command::encode_all(commands);
         let outcomes = timeout(limit.saturating_add(RESPONSE_GRACE), connection.propose_all(commands, limit));
         Box::pin(async move {
             let outcomes = outcomes.await.unwrap_or_else(|_| vec![Err(Failure::Unknown); count]);

@@ -109,7 +109,11 @@ impl Server {
         let replica = replica.clone();
         let proposer = move || -> Propose {
             let link = link(&replica);
-            Box::new(move |commands, timeout| link.propose(commands, timeout))
+            Box::new(move |commands, timeout| {
+                // The link refuses a command without a session.
+                let parsed = commands.iter().map(|it| Command::parse(it).unwrap_or(Command::Bare(it)));
+                link.propose(&parsed.collect::<Vec<_>>(), timeout)
+            })
         };
         self.add(Service { group, proposer: Arc::new(proposer), endpoint, query: Some(query) });
     }

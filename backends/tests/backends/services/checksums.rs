@@ -2,6 +2,7 @@
 
 use std::{fs, io, os::unix::fs::FileExt, path::Path};
 
+use paxos::internal::service::MachineExt as _;
 use paxos::{Slot, StateMachine, sessions::Sessions};
 use paxos_backends::sql::{
     self, Options,
@@ -256,7 +257,6 @@ fn a_full_disk_leaves_the_checksums_right_whichever_file_cannot_grow() {
         let error = replica.try_apply(&[write(1)]).unwrap_err().text().to_owned();
         assert!(error.contains(failure), "{error}");
         disk.free();
-        replica.machine = Sessions::new(replica.machine.into_machine());
         // Because there are free pages, this makes the checksums follow the WAL.
         assert_intact(&replica);
         replica.try_apply(&[write(2)]).unwrap();
@@ -264,7 +264,6 @@ fn a_full_disk_leaves_the_checksums_right_whichever_file_cannot_grow() {
         // The reset of the WAL must store the checksums first.
         replica.try_apply(&[command([insert(3)])]).unwrap_err();
         disk.free();
-        replica.machine = Sessions::new(replica.machine.into_machine());
         replica.call([insert(3)]).unwrap();
         assert_intact(&replica);
         drop(replica.machine);

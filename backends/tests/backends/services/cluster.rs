@@ -6,6 +6,7 @@ use paxos::{
     Change, ClusterId, FileSnapshots, Group, GroupId, Member, Membership, Node, NodeError, NodeId, Read,
     StateMachine,
     internal::{GroupExt as _, TypedGroup},
+    service::Machine,
     sessions::{ClientOptions, SessionClient, Sessions},
     storage::Owner,
     typed::{Service, decode_reply, encode_command},
@@ -27,18 +28,18 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A machine with one counter, which is 100 in the imported state.
 trait Counter: Service + StateMachine + Sized {
-    fn open(directory: &Path) -> Sessions<Self>;
-    async fn import(directory: &Path) -> Sessions<Self>;
+    fn open(directory: &Path) -> Machine<Self>;
+    async fn import(directory: &Path) -> Machine<Self>;
     fn increment() -> Self::Command;
     async fn read(group: TypedGroup<Self>) -> Option<u64>;
 }
 
 impl Counter for SqlMachine<Shell> {
-    fn open(directory: &Path) -> Sessions<Self> {
+    fn open(directory: &Path) -> Machine<Self> {
         sql::open(directory.join("db"), Options::default()).unwrap().0
     }
 
-    async fn import(directory: &Path) -> Sessions<Self> {
+    async fn import(directory: &Path) -> Machine<Self> {
         fs::create_dir_all(directory).unwrap();
         outside(&directory.join("db"), "CREATE TABLE t (k, v); INSERT INTO t VALUES (0, 100)").await.unwrap();
         sql::import(directory.join("db"), Options::default()).unwrap().0
@@ -54,12 +55,12 @@ impl Counter for SqlMachine<Shell> {
 }
 
 impl Counter for Counters {
-    fn open(directory: &Path) -> Sessions<Self> {
-        Sessions::new(Self::open(directory))
+    fn open(directory: &Path) -> Machine<Self> {
+        Sessions::new(Self::open(directory)).into()
     }
 
-    async fn import(directory: &Path) -> Sessions<Self> {
-        Sessions::new(Self::import(directory, 0, 100))
+    async fn import(directory: &Path) -> Machine<Self> {
+        Sessions::new(Self::import(directory, 0, 100)).into()
     }
 
     fn increment() -> u8 {

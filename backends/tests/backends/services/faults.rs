@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use paxos::internal::service::MachineExt as _;
 use paxos::{Slot, StateMachine, typed::decode_reply};
 use paxos_backends::sql::{self, Error, Options, Outcome};
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use paxos::internal::service::MachineExt as _;
 use paxos::{
     ApplyCommand, Ballot, Chosen, ProposalId, Slot, StateMachine,
     typed::{Dispatcher, decode_reply, encode_query},

@@ -214,11 +214,11 @@ async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
     let cluster = released("shop");
     let data = cluster.path(1);
     let owner = Owner { cluster: ClusterId::from_name("orders"), node: NodeId(1) };
-    let (sessions, _) = sql::open::<Released>(data.join("orders.db"), sql::Options::default()).unwrap();
+    let (machine, _) = sql::open::<Released>(data.join("orders.db"), sql::Options::default()).unwrap();
     let builder =
         Node::builder(Wal::open(data.join("log"), owner).unwrap(), Network::new().transport(NodeId(1)));
     let node = builder.snapshots(FileSnapshots::open(data.join("snapshots")).unwrap()).spawn().await.unwrap();
-    let group = node.join_group(GroupId(1), WithoutStandby(Machine::from(sessions))).await.unwrap();
+    let group = node.join_group(GroupId(1), WithoutStandby(machine)).await.unwrap();
     group.read_barrier().await.unwrap();
     // The status has no digest while the machine is busy on another thread.
     let digest = async {

@@ -10,7 +10,9 @@ use std::{
 use bytes::Bytes;
 use paxos::{
     ApplyCommand, Ballot, Chosen, MachineError, ProposalId, Slot, StateMachine,
-    sessions::{self, Answer, Sessions},
+    internal::service::MachineExt as _,
+    service::Machine,
+    sessions::{self, Answer},
     testing::{database::InDirectory, state_machine::check_database},
     typed::{decode_reply, encode_command, encode_query},
 };
@@ -144,12 +146,12 @@ pub(super) fn sqlite(path: &Path, sql: &str) -> String {
 }
 
 /// The machine without its sessions.
-pub(super) fn open(directory: &Path) -> SqlMachine<Shell> {
-    sql::open(directory.join("db"), Options::default()).unwrap().0.into_machine()
+pub(super) fn open(directory: &Path) -> Box<dyn StateMachine> {
+    sql::open::<Shell>(directory.join("db"), Options::default()).unwrap().0.into_machine()
 }
 
 pub(super) struct Replica {
-    pub(super) machine: Sessions<SqlMachine<Shell>>,
+    pub(super) machine: Machine<SqlMachine<Shell>>,
     pub(super) database: Database<Shell>,
     pub(super) directory: TempDir,
 }

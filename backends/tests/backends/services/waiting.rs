@@ -31,7 +31,7 @@ async fn waits_and_applies_once<T>(
     let node = Node::builder(log, Network::new().transport(NodeId(1))).spawn().await.unwrap();
     let (machine, database) = sql::open::<Shell>(database, sql::Options::default()).unwrap();
     let origin = Origin::Members(Membership::new([Member::voter(NodeId(1), "1")]));
-    let replica = Replica::start(&node, GroupId(1), origin, Machine::from(machine)).await.unwrap();
+    let replica = Replica::start(&node, GroupId(1), origin, machine).await.unwrap();
     database.migrate(replica.group()).await.unwrap();
     let handle = replica.handle();
     handle.call(&vec![run("INSERT INTO t VALUES (1, 0)")]).await.unwrap().unwrap();
@@ -84,7 +84,7 @@ async fn a_replica_that_is_elected_while_it_waits_hands_over() {
         let path = directory.path().join(format!("{id}.db"));
         let (machine, database) = sql::open::<Shell>(&path, sql::Options::default()).unwrap();
         let origin = Origin::Members(members.clone());
-        let replica = Replica::start(&node, GroupId(1), origin, Machine::from(machine)).await.unwrap();
+        let replica = Replica::start(&node, GroupId(1), origin, machine).await.unwrap();
         nodes.push((node, replica, database, path));
     }
     let [(_, healthy, database, _), (_, locked, _, path), _] = &nodes[..] else { unreachable!() };

@@ -4,8 +4,9 @@ use std::{fmt, sync::Arc};
 
 use axum::http::StatusCode;
 use paxos::{
+    internal::service::MachineExt as _,
     service::{Machine, Replica},
-    sessions::Sessions,
+    sessions::Limits,
 };
 use paxos_backends::internal::Selection;
 pub use paxos_backends::kv::*;
@@ -45,7 +46,7 @@ fn selection(data: &DataDir) -> std::io::Result<Selection> {
 }
 
 fn opened<S: KvService>(machine: KvMachine<S>) -> Box<dyn Opened<Replica<KvMachine<S>>>> {
-    Box::new(Machine::from(Sessions::new(machine)))
+    Box::new(Machine::with_executor(machine, Limits::default()))
 }
 
 impl<R: fmt::Display> From<Error<R>> for HttpError {

@@ -3,14 +3,10 @@
 use core::{mem, ops::Range};
 use std::vec::Vec;
 
-use crate::{
-    state_machine::ApplyCommand,
-    typed::context,
-    types::{ProposalId, Slot},
-};
+use crate::types::{ProposalId, Slot};
 
 /// After a crash, a database can be ahead of the checkpoint that has the keys and their replies. The keys in between come from the
-/// log, and the replies from [`Service::kept_reply`](crate::typed::Service::kept_reply). This tracks which are needed.
+/// log, and the replies from `Executor::kept_reply`. This tracks which are needed.
 #[derive(Clone, Debug, Default)]
 pub struct KeptReplies {
     forgotten: Slot,
@@ -21,11 +17,6 @@ pub struct KeptReplies {
 }
 
 impl KeptReplies {
-    /// Whether the command that has just been executed has an idempotency key.
-    pub fn is_wanted(command: &ApplyCommand) -> bool {
-        context::has_key(command.id)
-    }
-
     /// A checkpoint begins.
     pub const fn note_checkpoint(&mut self, slot: Slot) {
         self.previous_checkpoint = mem::replace(&mut self.latest_checkpoint, slot);
@@ -37,7 +28,7 @@ impl KeptReplies {
         self.latest_checkpoint = slot;
     }
 
-    /// See [`Service::release_replies`](crate::typed::Service::release_replies).
+    /// See `Executor::release_replies`.
     pub fn release(&mut self, commands: &[(Slot, ProposalId)]) {
         self.released.extend(commands.iter().filter(|(slot, _)| *slot >= self.previous_checkpoint));
     }

@@ -6,7 +6,7 @@
 //!
 //! No service can decode this CBOR array, so releases up to 0.2.4 halt at it.
 
-use std::{format, time::Duration};
+use std::{format, time::Duration, vec, vec::Vec};
 
 use bytes::Bytes;
 
@@ -109,8 +109,8 @@ pub(in crate::service) enum Refusal {
 }
 
 impl Refusal {
-    pub(super) fn encode(self) -> Bytes {
-        Bytes::copy_from_slice(&[0xff, self as u8])
+    pub(super) fn encode(self) -> Vec<u8> {
+        vec![0xff, self as u8]
     }
 
     pub(in crate::service) fn check(reply: &[u8]) -> Result<(), Error> {

@@ -14,7 +14,6 @@ use std::{
     vec::Vec,
 };
 
-use bytes::Bytes;
 use ciborium::tag::Captured;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -183,15 +182,13 @@ impl Keys {
     pub(in crate::service) fn complete(
         &mut self,
         admission: Admission,
-        executed: impl FnOnce() -> Option<Bytes>,
-    ) -> Bytes {
+        executed: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> Vec<u8> {
         let reply = match admission {
             Admission::First(record) => {
                 executed().inspect(|reply| self.keep(&record, ByteBuf::from(&**reply)))
             }
-            Admission::Repeat(record) => {
-                lock(&record.reply).as_ref().map(|reply| Bytes::copy_from_slice(reply))
-            }
+            Admission::Repeat(record) => lock(&record.reply).as_ref().map(|reply| reply.to_vec()),
             Admission::Refused(refusal) => Some(refusal.encode()),
         };
         reply.unwrap_or_else(|| Refusal::ReplyLost.encode())
@@ -295,10 +292,10 @@ mod tests {
 
     use super::*;
 
-    fn call(keys: &mut Keys, key: u8, time_ms: u64, reply: &'static str) -> Bytes {
+    fn call(keys: &mut Keys, key: u8, time_ms: u64, reply: &'static str) -> bytes::Bytes {
         let keyed = Keyed { key: &[key], digest: 0, retention_ms: 10, command: &[] };
         let admission = keys.admit(&keyed, (Slot(key.into()), ProposalId::default()), time_ms, |_| false);
-        keys.complete(admission, || Some(reply.into()))
+        keys.complete(admission, || Some(reply.into())).into()
     }
 
     fn through_snapshot(keys: &Keys) -> Keys {

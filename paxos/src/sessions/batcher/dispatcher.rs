@@ -1,15 +1,23 @@
 //! The task that sends a batcher's calls, by the [rules](super#order) that keep their order.
 
-use std::{collections::VecDeque, mem, sync::Arc, time::Duration, vec, vec::Vec};
+use std::{
+    collections::VecDeque,
+    format, mem,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+    vec::Vec,
+};
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
 use tokio::{
     task::yield_now,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep_until, timeout_at},
 };
 
 use super::{
+    error::SessionError,
     link::{Link, Outcomes},
+    options::ClientOptions,
     pace::Pace,
     queue::{CALL_BYTES, Call, OVERLOADED, Queue},
 };
@@ -17,16 +25,16 @@ use crate::{
     error::ProposeError,
     planted::{self, Bug},
     sessions::{
-        client::{
-            ALLOWANCE_PER_BYTE, ClientOptions, GRACE, SessionError, back_off, is_permanent, misfit,
-            no_answer, stamp_ms,
-        },
         proposer::Outcome,
         wire::{self, Answer, Command, SessionId},
     },
     typed::is_undecoded,
 };
 
+/// Each byte of commands extends an attempt by this much, which allows for 2 Mbit/s.
+const ALLOWANCE_PER_BYTE: Duration = Duration::from_micros(4);
+/// A group enforces a timeout itself. Waiting this much longer lets it report a definite outcome.
+const GRACE: Duration = Duration::from_millis(100);
 /// Small enough that several batches are in different stages at a time.
 const MAX_BATCH_COMMANDS: usize = 256;
 /// A batch is answered as a whole, so small commands do not share one with large commands.
@@ -194,9 +202,9 @@ impl Dispatcher {
         }
     }
 
-    fn attempt(&self, link: &dyn Link, commands: Vec<Bytes>, deadline: Instant) -> Attempt {
+    fn attempt(&self, link: &dyn Link, commands: &[Command<&[u8]>], deadline: Instant) -> Attempt {
         let began = Instant::now();
-        let bytes = u32::try_from(commands.iter().map(Bytes::len).sum::<usize>()).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(commands.iter().map(Command::max_bytes).sum::<usize>()).unwrap_or(u32::MAX);
         let timeout = self
             .options
             .attempt
@@ -220,10 +228,10 @@ impl Dispatcher {
     async fn control(
         &mut self,
         link: &dyn Link,
-        command: Command,
+        command: Command<&[u8]>,
         deadline: Instant,
     ) -> Option<Result<Answer, SessionError>> {
-        let mut attempt = self.attempt(link, vec![command.encode()], deadline);
+        let mut attempt = self.attempt(link, &[command], deadline);
         let outcome = attempt.outcomes().await.pop()?;
         self.note_duration(attempt.began.elapsed());
         match outcome {
@@ -317,10 +325,10 @@ impl Dispatcher {
         self.expire(Instant::now());
         let calls = self.take_batch(max_calls);
         let Some(first) = calls.first() else { return false };
-        let commands = encode(session, acked, (self.next_sequence..).zip(calls.iter().map(Call::payload)));
+        let commands = numbered(session, acked, (self.next_sequence..).zip(calls.iter().map(Call::payload)));
         let attempt = {
             let _span = first.span.as_ref().map(|span| span.enter());
-            self.attempt(link, commands, first.began + self.options.deadline)
+            self.attempt(link, &commands, first.began + self.options.deadline)
         };
         let bytes = calls.iter().map(Call::bytes).sum();
         let flight = Flight {
@@ -349,7 +357,7 @@ impl Dispatcher {
         let max_delay = self.options.deadline / DEADLINE_DIVISOR;
         let mut latest = None;
         let mut bytes = 0;
-        self.queue.take_while(|batch, call| {
+        self.queue.take_into(Vec::with_capacity(self.queue.len().min(max_calls)), |batch, call| {
             bytes += call.bytes();
             let latest = *latest.get_or_insert_with(|| call.began + max_delay);
             // A batch is proposed in one span.
@@ -409,13 +417,13 @@ impl Dispatcher {
         let is_cancelling = link.keeps_order();
         let in_doubt = self.unsettled.iter().filter(|sent| sent.status.is_in_doubt());
         let Some(acked) = in_doubt.clone().next().map(|sent| sent.sequence) else { return };
-        let commands = encode(
+        let commands = numbered(
             session,
             acked,
             in_doubt.map(|sent| (sent.sequence, if is_cancelling { &[] } else { sent.call.payload() })),
         );
         // The first call's deadline would send all the others again whenever one expires.
-        let mut attempt = self.attempt(link, commands, Instant::now() + self.options.deadline);
+        let mut attempt = self.attempt(link, &commands, Instant::now() + self.options.deadline);
         let outcomes = loop {
             let Some(expiry) = self.unsettled.front().map(|sent| sent.call.began + self.options.deadline)
             else {
@@ -527,20 +535,42 @@ fn retried_error(outcomes: &[Outcome]) -> Option<ProposeError> {
     outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).find(|error| !is_final(error)).cloned()
 }
 
-/// Encodes payloads with their sequence numbers, in one allocation.
-fn encode<'a>(
+/// Gives payloads their headers.
+fn numbered<'a>(
     session: SessionId,
     acked: u64,
-    calls: impl Iterator<Item = (u64, &'a [u8])> + Clone,
-) -> Vec<Bytes> {
+    calls: impl Iterator<Item = (u64, &'a [u8])>,
+) -> Vec<Command<&'a [u8]>> {
     let stamp_ms = stamp_ms();
-    let mut buffer = BytesMut::with_capacity(
-        calls.clone().map(|(_, payload)| wire::Call::MAX_BYTES + payload.len()).sum(),
-    );
-    let encode = |(sequence, payload)| {
-        wire::Call { session, sequence, acked, stamp_ms }.put(&mut buffer);
-        buffer.extend_from_slice(payload);
-        buffer.split().freeze()
+    let header = |sequence| wire::Call { session, sequence, acked, stamp_ms };
+    calls.map(|(sequence, payload)| Command::Call(header(sequence), payload)).collect()
+}
+
+async fn back_off(attempt: u32, error: &ProposeError, deadline: Instant) {
+    let wait = match error {
+        ProposeError::Overloaded { retry_after } => *retry_after,
+        // Activating a version takes one commit.
+        ProposeError::Deferred => Duration::from_millis(4),
+        _ => Duration::from_millis(5 << attempt.min(5)),
     };
-    calls.map(encode).collect()
+    // A remote node may ask for any duration.
+    sleep_until(Instant::now().checked_add(wait).map_or(deadline, |at| at.min(deadline))).await;
+}
+
+/// Whether every retry of the command would fail in the same way.
+const fn is_permanent(error: &ProposeError) -> bool {
+    matches!(error, ProposeError::TooLarge { .. } | ProposeError::Invalid(_))
+}
+
+fn misfit(answer: &Answer) -> SessionError {
+    SessionError::Misfit(format!("unexpected answer {answer:?}"))
+}
+
+fn no_answer() -> SessionError {
+    SessionError::Misfit("its reply is not from a state machine with sessions".into())
+}
+
+fn stamp_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    since.as_millis().try_into().unwrap_or(u64::MAX)
 }

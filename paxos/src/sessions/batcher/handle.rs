@@ -8,13 +8,12 @@ use tracing::{Level, Span};
 
 use super::{
     dispatcher::Dispatcher,
+    error::SessionError,
     link::Link,
+    options::ClientOptions,
     queue::{Call, Queue},
 };
-use crate::{
-    error::ProposeError,
-    sessions::client::{ClientOptions, SessionError},
-};
+use crate::{error::ProposeError, support::small_bytes::SmallBytes};
 
 /// A session for many concurrent calls. Clones share it.
 #[derive(Clone, Debug)]
@@ -40,21 +39,25 @@ impl Batcher {
         Self(Arc::new(Owner(queue)))
     }
 
-    /// Like [`SessionClient::call`](crate::sessions::SessionClient::call). The first poll submits the command.
-    pub async fn call(&self, command: Bytes) -> Result<Bytes, SessionError> {
-        self.submit(Some(command)).await.unwrap_or(Err(SessionError::Unknown))
+    /// Like [`SessionClient::call`](crate::sessions::SessionClient::call), but submits the command before it returns.
+    pub fn call(&self, command: Bytes) -> impl Future<Output = Result<Bytes, SessionError>> + use<> {
+        self.submit(Some(SmallBytes::Shared(command)))
     }
 
     /// Ends the session after the earlier calls. A later call opens a new one.
     pub async fn close(&self) -> Result<(), SessionError> {
-        self.submit(None).await.unwrap_or(Err(SessionError::Unknown)).map(drop)
+        self.submit(None).await.map(drop)
     }
 
-    fn submit(&self, command: Option<Bytes>) -> oneshot::Receiver<Result<Bytes, SessionError>> {
+    /// `None` ends the session.
+    pub(crate) fn submit(
+        &self,
+        command: Option<SmallBytes>,
+    ) -> impl Future<Output = Result<Bytes, SessionError>> + use<> {
         let (reply, outcome) = oneshot::channel();
         let span =
             tracing::span_enabled!(target: "paxos::command", Level::DEBUG).then(|| Span::current().into());
         self.0.0.push(Call { command, began: Instant::now(), span, reply });
-        outcome
+        async { outcome.await.unwrap_or(Err(SessionError::Unknown)) }
     }
 }

@@ -4,7 +4,7 @@ use std::{boxed::Box, pin::Pin, time::Duration, vec::Vec};
 
 use bytes::Bytes;
 
-use crate::error::ProposeError;
+use crate::{error::ProposeError, sessions::wire::Command};
 
 /// One outcome per command.
 pub type Outcomes = Pin<Box<dyn Future<Output = Vec<Result<Bytes, ProposeError>>> + Send>>;
@@ -12,7 +12,7 @@ pub type Outcomes = Pin<Box<dyn Future<Output = Vec<Result<Bytes, ProposeError>>
 /// Takes the session commands of one client to one node.
 pub trait Link: Send + Sync + 'static {
     /// Like [`Proposer::propose_all`](crate::sessions::Proposer::propose_all), but submits the commands before it returns.
-    fn propose(&self, commands: Vec<Bytes>, timeout: Duration) -> Outcomes;
+    fn propose(&self, commands: &[Command<&[u8]>], timeout: Duration) -> Outcomes;
 
     /// Whether more batches may follow those in flight. Without a leader, an earlier one could expire and be overtaken.
     fn is_steady(&self) -> bool;

@@ -1,4 +1,5 @@
-//! The session client behind a [`Handle`](crate::service::Handle): it batches calls, keeps their order and sheds overload.
+//! The client behind a [`Handle`](crate::service::Handle) and a [`SessionClient`](super::SessionClient).
+//! It batches calls, keeps their order and sheds overload.
 //!
 //! | module | job |
 //! |---|---|
@@ -18,14 +19,18 @@
 //! 4. Every command acknowledges the numbers before those in flight, so an abandoned call cannot follow it.
 
 mod dispatcher;
+mod error;
 mod handle;
 mod link;
+mod options;
 mod pace;
 mod queue;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
+    error::SessionError,
     handle::Batcher,
     link::{Link, Outcomes},
+    options::ClientOptions,
 };

@@ -9,7 +9,11 @@ use tokio::{
 };
 use tracing::Span;
 
-use crate::{error::ProposeError, sessions::client::SessionError, support::unwind::lock};
+use super::error::SessionError;
+use crate::{
+    error::ProposeError,
+    support::{small_bytes::SmallBytes, unwind::lock},
+};
 
 /// About what a call takes in addition to its command.
 pub(super) const CALL_BYTES: usize = 256;
@@ -19,7 +23,7 @@ pub(super) const OVERLOADED: ProposeError = ProposeError::Overloaded { retry_aft
 #[derive(Debug)]
 pub(super) struct Call {
     /// `None` ends the session.
-    pub(super) command: Option<Bytes>,
+    pub(super) command: Option<SmallBytes>,
     pub(super) began: Instant,
     /// The caller's span, while the spans of commands are enabled.
     pub(super) span: Option<Box<Span>>,
@@ -86,9 +90,17 @@ impl Queue {
     }
 
     /// Takes the first calls that `is_wanted` accepts, and discards those that were dropped. It also receives the calls so far.
-    pub(super) fn take_while(&self, mut is_wanted: impl FnMut(&[Call], &Call) -> bool) -> Vec<Call> {
+    pub(super) fn take_while(&self, is_wanted: impl FnMut(&[Call], &Call) -> bool) -> Vec<Call> {
+        self.take_into(Vec::new(), is_wanted)
+    }
+
+    /// Likewise, into a vector whose capacity keeps it from growing while callers wait for the lock.
+    pub(super) fn take_into(
+        &self,
+        mut taken: Vec<Call>,
+        mut is_wanted: impl FnMut(&[Call], &Call) -> bool,
+    ) -> Vec<Call> {
         let mut state = lock(&self.state);
-        let mut taken = Vec::new();
         while let Some(call) =
             state.calls.pop_front_if(|call| call.reply.is_closed() || is_wanted(&taken, call))
         {

@@ -17,7 +17,7 @@ use tokio::{
 use super::*;
 use crate::{
     error::ProposeError,
-    sessions::{ClientOptions, SessionError, Sessions},
+    sessions::{Command, Sessions},
     state_machine::{ApplyCommand, Chosen, StateMachine as _},
     typed::{Typed, TypedStateMachine, decode_reply, encode_command},
     types::{Ballot, Incarnation, NodeId, ProposalId},
@@ -76,10 +76,10 @@ impl Node {
 }
 
 impl Link for Mutex<Node> {
-    fn propose(&self, commands: Vec<Bytes>, _: Duration) -> Outcomes {
+    fn propose(&self, commands: &[Command<&[u8]>], _: Duration) -> Outcomes {
         let mut node = self.lock().unwrap();
         node.batches += 1;
-        let outcomes = commands.into_iter().map(|command| node.take(command)).collect();
+        let outcomes = Command::encode_all(commands).into_iter().map(|command| node.take(command)).collect();
         let arrival = Instant::now() + ROUND_TRIP;
         Box::pin(async move {
             sleep_until(arrival).await;

@@ -100,9 +100,6 @@ impl Auditor for InContext {
             .1
             .advance(entry, &Entry::parse(&entry.payload), u32::MAX)
             .map_err(|error| error.to_string())?;
-        let contexts = stamp.into_iter().map(|stamp| (entry.id, stamp)).collect();
-        context::with_run(contexts, || {
-            context::with_command(entry.id, || self.applied(&entry.payload, reply))
-        })
+        context::with_stamp(stamp, || self.applied(&entry.payload, reply))
     }
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     service::Machine,
-    sessions::Sessions,
+    sessions::Limits,
     typed::{
         Typed, TypedStateMachine,
         context::collect_changes,
@@ -82,7 +82,7 @@ impl<W: TypedWorkload> Workload for OfTyped<W> {
     }
 
     fn as_service(&self) -> Option<(u32, IntoService<Self::Machine>)> {
-        Some((W::Service::VERSION, |typed| Box::new(Machine::<W::Service>::of(Sessions::new(typed)))))
+        Some((W::Service::VERSION, |typed| Box::new(Machine::<W::Service>::of(typed, Limits::default()))))
     }
 
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {

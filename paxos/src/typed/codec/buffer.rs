@@ -1,4 +1,4 @@
-//! A buffer that encodes a small value with a single allocation. `SmallVec` is slower for the many short writes.
+//! A buffer that encodes a small value with at most one allocation. `SmallVec` is slower for the many short writes.
 
 use std::{
     io::{self, Write},
@@ -6,11 +6,13 @@ use std::{
     vec::Vec,
 };
 
-use bytes::Bytes;
+use bytes::BytesMut;
+
+use crate::support::small_bytes::SmallBytes;
 
 const INLINE_BYTES: usize = 96;
 
-pub(in crate::typed) struct Buffer {
+pub(super) struct Buffer {
     inline: [u8; INLINE_BYTES],
     length: usize,
     /// Replaces `inline` once it has a capacity.
@@ -19,7 +21,7 @@ pub(in crate::typed) struct Buffer {
 
 impl Buffer {
     #[inline]
-    pub(in crate::typed) fn with_capacity(bytes: usize) -> Self {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
         Self {
             inline: [0; INLINE_BYTES],
             length: 0,
@@ -28,8 +30,13 @@ impl Buffer {
     }
 
     #[inline]
-    pub(in crate::typed) fn into_bytes(self) -> Bytes {
-        if self.spilled.is_empty() { Bytes::copy_from_slice(&self) } else { self.spilled.into() }
+    pub(super) fn into_bytes(self) -> SmallBytes {
+        if !self.spilled.is_empty() {
+            return SmallBytes::Shared(self.spilled.into());
+        }
+        let mut bytes = SmallBytes::EMPTY;
+        bytes.set(&self);
+        bytes
     }
 
     fn write_inline_or_grow(&mut self, bytes: &[u8]) {
@@ -67,6 +74,25 @@ impl Write for Buffer {
         } else {
             self.write_inline_or_grow(bytes);
         }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Like `BufMut::writer`, without its loop around each of the many short writes.
+pub(in crate::typed) struct Appender<'a>(pub(in crate::typed) &'a mut BytesMut);
+
+impl Write for Appender<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.extend_from_slice(bytes);
         Ok(())
     }
 

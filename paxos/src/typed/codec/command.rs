@@ -14,11 +14,12 @@ use super::{
     slice::{self, Dialect},
     writer::Writer,
 };
+use crate::support::small_bytes::SmallBytes;
 
 /// Encodes a command, and checks that it decodes to the same value. Also returns that value.
 pub(in crate::typed) fn write_command<C: Serialize + DeserializeOwned>(
     command: &C,
-) -> Result<(Bytes, C), Fault> {
+) -> Result<(SmallBytes, C), Fault> {
     let written = <Encoding>::of(command, 0)?;
     let read_back = read_command(&written.output.0)?;
     // The order of a hashed collection changes.
@@ -36,7 +37,7 @@ pub(in crate::typed) fn write_command<C: Serialize + DeserializeOwned>(
 
 /// The bytes of [`write_command`], with the elements of each hash set sorted.
 pub(in crate::typed) fn write_canonical_command(command: &impl Serialize) -> Result<Bytes, Fault> {
-    Ok(Encoding::<true>::of(command, 0)?.output.0.into_bytes())
+    Ok(Encoding::<true>::of(command, 0)?.output.0.into_bytes().into())
 }
 
 pub(in crate::typed) fn read_command<C: DeserializeOwned>(bytes: &[u8]) -> Result<C, Fault> {

@@ -33,7 +33,7 @@ use serde::{Serialize, de::DeserializeOwned};
 pub(crate) use self::fault::Fault;
 pub use self::hashes::Hashes;
 pub(super) use self::{
-    buffer::Buffer,
+    buffer::Appender,
     command::{read_command, write_canonical_command, write_command},
     copy::copy,
     hashes::hashes,

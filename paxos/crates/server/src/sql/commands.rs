@@ -199,9 +199,8 @@ async fn extract<S: SqlService>(
     }
     let failed = || format!("cannot extract {}", backup.display());
     let scratch = Scratch::create(&scratch_directory(file)).with_context(failed)?;
-    let (sessions, database) =
+    let (mut machine, database) =
         sql::open::<S>(scratch.path().join("restored.db"), options).with_context(failed)?;
-    let mut machine = Machine::from(sessions);
     open_input(backup)
         .and_then(|from| backup::file::restore(program, from, shard, &mut machine))
         .with_context(failed)?;

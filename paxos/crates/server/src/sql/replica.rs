@@ -14,7 +14,6 @@ use paxos::{
     Group, GroupId, Node, NodeError, ProposeError, ReadError, StateMachine,
     internal::service::{end_watches, set_time_back_to},
     service::{self, Machine, Origin, Replica, UnavailableCause},
-    sessions::Sessions,
 };
 use paxos_backends::sql::{Database, Error, MigrationError, SqlMachine, SqlService, sqlx};
 use paxos_transports::client;
@@ -137,11 +136,11 @@ pub(super) struct OpenedDatabase<S> {
 impl<S: SqlService> OpenedDatabase<S> {
     pub(super) fn open(
         data: &DataDir,
-        open: impl FnOnce(&Path) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)>,
+        open: impl FnOnce(&Path) -> io::Result<(Machine<SqlMachine<S>>, Database<S>)>,
     ) -> io::Result<Box<dyn Opened<SqlReplica<S>>>> {
         let [path, ..] = data.database();
-        let (sessions, database) = open(&path)?;
-        Ok(Box::new(Self { machine: sessions.into(), database, data: data.clone() }))
+        let (machine, database) = open(&path)?;
+        Ok(Box::new(Self { machine, database, data: data.clone() }))
     }
 }
 

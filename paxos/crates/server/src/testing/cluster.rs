@@ -94,9 +94,9 @@ impl<S: paxos_backends::sql::SqlService> Cluster<paxos_backends::sql::SqlMachine
         let databases = Databases::default();
         let opened = Arc::clone(&databases);
         let cluster = Self::start_with(move |directory| {
-            let (sessions, database) = sql::open::<S>(directory.join("service.db"), sql::Options::default())?;
+            let (machine, database) = sql::open::<S>(directory.join("service.db"), sql::Options::default())?;
             opened.lock().expect("no holder panics").insert(directory.to_owned(), Box::new(database));
-            Ok(Machine::from(sessions))
+            Ok(machine)
         });
         let cluster = Self { databases, ..cluster.await };
         let first = cluster.sql_replica(1);

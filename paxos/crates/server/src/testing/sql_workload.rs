@@ -33,7 +33,7 @@ impl<S: SqlService> SqlWorkload<S> {
 fn open<S: SqlService>(directory: &Path) -> io::Result<Machine<SqlMachine<S>>> {
     let mut options = sql::Options::default();
     options.scrub_interval = None;
-    Ok(sql::open::<S>(directory.join("service.db"), options)?.0.into())
+    Ok(sql::open::<S>(directory.join("service.db"), options)?.0)
 }
 
 impl<S: SqlService> Workload for SqlWorkload<S> {

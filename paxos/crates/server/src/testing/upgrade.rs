@@ -64,9 +64,9 @@ impl<S: paxos_backends::sql::SqlService> Release<paxos_backends::sql::SqlMachine
 
         let (opened, last) = tokio::sync::watch::channel(None);
         let open = move |directory: &Path| {
-            let (sessions, database) = sql::open::<S>(directory.join("service.db"), sql::Options::default())?;
+            let (machine, database) = sql::open::<S>(directory.join("service.db"), sql::Options::default())?;
             opened.send_replace(Some(database));
-            Ok(Machine::from(sessions))
+            Ok(machine)
         };
         let migrate = move |group| {
             let database = last.borrow().clone().expect("a node is opened before it is prepared");

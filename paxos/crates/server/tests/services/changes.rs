@@ -367,7 +367,7 @@ async fn on_each_key_value_engine() {
 #[ignore = "slow"]
 async fn in_sqlite() {
     fn open<S: SqlService>(directory: &Path) -> io::Result<Machine<SqlMachine<S>>> {
-        Ok(paxos_backends::sql::open::<S>(directory.join("service.db"), sql::Options::default())?.0.into())
+        Ok(paxos_backends::sql::open::<S>(directory.join("service.db"), sql::Options::default())?.0)
     }
     roll_out(Cluster::start_sql().await, open::<Stored<old::State>>, open::<Stored<new::State>>).await;
 }

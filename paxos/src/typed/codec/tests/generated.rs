@@ -90,7 +90,7 @@ proptest! {
     fn commands_have_the_bytes_and_the_value_that_ciborium_gives_them(tree in trees(), seed: u64) {
         let mut theirs = Vec::new();
         ciborium::into_writer(&tree, &mut theirs).unwrap();
-        assert_eq!(write_command(&tree).unwrap().0, theirs);
+        assert_eq!(*write_command(&tree).unwrap().0, theirs);
         let mut random = fastrand::Rng::with_seed(seed);
         for mutations in [0, 1, 1, 1, 1, 1, 2, 2, 3] {
             let mut bytes = theirs.clone();
@@ -142,7 +142,7 @@ fn byte_arrays_of_every_length_are_written_as_ciborium_writes_them() {
             let bytes: Vec<u8> = (0..length).map(pattern).collect();
             let mut theirs = Vec::new();
             ciborium::into_writer(&bytes, &mut theirs).unwrap();
-            assert_eq!(write_command(&bytes).unwrap().0, theirs);
+            assert_eq!(*write_command(&bytes).unwrap().0, theirs);
             assert_eq!(encode(&bytes).unwrap(), theirs);
             assert_eq!(slice::decode(&theirs, Dialect::Ciborium), Some(bytes));
         }

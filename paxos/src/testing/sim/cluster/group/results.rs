@@ -17,7 +17,7 @@ use crate::{
         machine::{Auditor, PayloadKind},
         oracle::{Check, Violation},
     },
-    typed::context::with_command,
+    typed::context,
     types::{NodeId, Slot},
 };
 
@@ -162,7 +162,8 @@ impl Results {
                 Some((
                     &entry.payload,
                     reply,
-                    with_command(entry.id, || auditor.applied_entry(entry, reply)).err()?,
+                    context::with_stamp(context::find(entry.id), || auditor.applied_entry(entry, reply))
+                        .err()?,
                 ))
             })
         });

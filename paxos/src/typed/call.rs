@@ -1,0 +1,57 @@
+//! The input of a typed service's machine.
+
+use std::vec::Vec;
+
+use bytes::Bytes;
+
+use super::context::{self, Stamp};
+use crate::state_machine::{ApplyCommand, Chosen, MachineError, replies::Replies};
+
+/// A command that the service executes, with all that belongs to it.
+#[derive(Clone, Copy, Debug)]
+pub struct Call<'a> {
+    /// As the log has it.
+    pub logged: &'a ApplyCommand,
+    /// The part of the logged bytes that is the service's own command.
+    pub payload: &'a [u8],
+    /// Whether a database must keep the reply, because the command is the first with its idempotency key.
+    pub keeps_reply: bool,
+    /// `None` at version 0.
+    pub(crate) stamp: Option<Stamp>,
+}
+
+impl<'a> Call<'a> {
+    /// For a command that has come through [`StateMachine::apply`](crate::StateMachine::apply), which carries no context.
+    pub(crate) fn of(command: &'a ApplyCommand) -> Self {
+        Self {
+            logged: command,
+            payload: &command.payload,
+            keeps_reply: false,
+            stamp: context::find(command.id),
+        }
+    }
+
+    /// The logged command with only the service's own bytes.
+    pub fn to_command(&self) -> ApplyCommand {
+        ApplyCommand { payload: self.logged.payload.slice_ref(self.payload), ..*self.logged }
+    }
+
+    /// Runs `execute` in the command's context, and [tracks](ApplyCommand::track) it.
+    #[inline]
+    pub(crate) fn enter<T, E>(&self, execute: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        self.logged.track(|| context::with_stamp(self.stamp, execute))
+    }
+}
+
+/// [`StateMachine::apply`](crate::StateMachine::apply) for a machine that executes calls.
+pub fn apply_as_calls(
+    chosen: Chosen<'_>,
+    replies: &mut Vec<Bytes>,
+    execute: impl FnOnce(&[Call<'_>], &mut Replies) -> Result<(), MachineError>,
+) -> Result<(), MachineError> {
+    let calls: Vec<_> = chosen.commands.iter().map(Call::of).collect();
+    let mut written = Replies::default();
+    execute(&calls, &mut written)?;
+    replies.extend(written.take_tagged(written.count()).map(|reply| reply.slice(1..)));
+    Ok(())
+}
