@@ -38,13 +38,14 @@ pub mod digests {
 #[cfg(feature = "runtime")]
 pub mod service {
     pub use crate::service::{
-        endpoint::poll,
-        executor::Executor,
-        format::{Timer, raise, stamp, time_of},
-        handle::endpoint,
-        idempotency::KeptReplies,
-        leader_history::LeaderHistory,
-        machine::{MachineExt, set_time_back_to},
+        client::{endpoint::poll, handle::endpoint, leader_history::LeaderHistory},
+        machine::{
+            MachineExt,
+            executor::Executor,
+            format::{Timer, raise, stamp, time_of},
+            idempotency::KeptReplies,
+            set_time_back_to,
+        },
         replica::{end_watches, link, query_encoded, timer},
     };
     pub use crate::state_machine::replies::Replies;

@@ -84,48 +84,21 @@
 //! releases: the first can apply it, and the second proposes it. A command that no version can decode is a poison
 //! command.
 
-mod effects;
-pub(crate) mod endpoint;
+pub(crate) mod client;
 mod error;
-mod evaluations;
-pub(crate) mod executor;
-mod feed;
-pub(crate) mod format;
-mod gate;
-pub(crate) mod handle;
-mod history;
-pub(crate) mod idempotency;
-mod intake;
-mod key_monitor;
-pub(crate) mod leader_history;
-mod leading;
-mod local;
 pub(crate) mod machine;
-mod outages;
-mod published;
-mod reader;
 pub(crate) mod replica;
-mod session;
-pub(crate) mod state;
-mod streak;
-#[cfg(all(test, feature = "testing"))]
-mod tests;
-mod timer_runs;
-mod versions;
-mod watch;
-mod watchers;
 
 pub use self::{
-    endpoint::{Cursor, Endpoint},
+    client::{
+        endpoint::{Cursor, Endpoint},
+        feed::{Change, Feed, FeedError},
+        handle::Handle,
+        watch::Watch,
+    },
     error::Error,
-    feed::{Change, Feed, FeedError},
-    format::payload,
-    handle::Handle,
-    history::Position,
-    idempotency::IdempotencyKey,
-    machine::Machine,
+    machine::{Machine, format::payload, history::Position, idempotency::IdempotencyKey},
     replica::{Origin, Replica},
-    watch::Watch,
 };
 #[doc(inline)]
 pub use crate::cause::UnavailableCause;

@@ -17,7 +17,7 @@ use super::{
     service::{InContext, START_MS, Stamping, own_reply, stamp},
 };
 use crate::{
-    service::{self, state::State},
+    service::machine::{self, state::State},
     state_machine::{MachineError, SnapshotSource, StateMachine},
     testing::{database::Database, storage::Place},
     types::NodeId,
@@ -61,7 +61,7 @@ impl<W: Workload> AnyWorkload for W {
 
     fn setup(&self) -> Vec<Bytes> {
         self.as_service()
-            .map(|(version, _)| service::format::raise(version, START_MS))
+            .map(|(version, _)| machine::format::raise(version, START_MS))
             .into_iter()
             .chain(W::setup(self))
             .collect()
@@ -92,7 +92,7 @@ impl<W: Workload> AnyWorkload for W {
     fn show(&self, kind: PayloadKind, bytes: &Bytes) -> String {
         let own = match (self.as_service(), kind) {
             (Some(_), PayloadKind::Command) => {
-                service::payload(bytes).map(|command| bytes.slice_ref(command))
+                machine::format::payload(bytes).map(|command| bytes.slice_ref(command))
             }
             (Some(_), PayloadKind::Reply) => own_reply(bytes),
             _ => Some(bytes.clone()),

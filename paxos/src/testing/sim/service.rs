@@ -12,7 +12,7 @@ use super::{
     machine::{Auditor, Script},
 };
 use crate::{
-    service::{
+    service::machine::{
         format::{self, Entry, Query, Timer},
         state::State,
     },

@@ -177,7 +177,7 @@ impl<'a> Replica<'a> {
         self.describe_state();
     }
 
-    /// The prefixes of the queries are those in `paxos/src/service/format.rs`.
+    /// The prefixes of the queries are those in `paxos/src/service/machine/format.rs`.
     fn describe_state(&mut self) {
         // A node asks nothing more of a machine that is behind its database.
         let Some(digest) = self.machine.digest() else { return self.note("digest", "none") };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::testing::digest::digest_of;
 use crate::{
-    service::format::Entry,
+    service::machine::format::Entry,
     sessions::Answer,
     state_machine::{ApplyCommand, StateMachine},
     testing::contexts,

@@ -6,7 +6,7 @@ mod table;
 mod usage;
 
 pub use self::{kept::KeptReplies, key::IdempotencyKey};
-pub(super) use self::{
+pub(crate) use self::{
     key::{Keyed, Refusal},
     table::{Admission, FrozenKeys, Keys},
     usage::{Fullness, MAX_KEY_BYTES, Usage},

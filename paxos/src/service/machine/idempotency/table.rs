@@ -50,7 +50,7 @@ type Origin = (Slot, ProposalId);
 #[derive(Serialize, Deserialize)]
 struct Stored(ByteBuf, Captured<u64>, u64, Option<ByteBuf>);
 
-pub(in crate::service) struct Record {
+pub(crate) struct Record {
     key: Arc<[u8]>,
     /// The [fingerprint of the command's type](fingerprint::of_type).
     digest: u64,
@@ -84,14 +84,14 @@ fn bytes_hash(keyed: &Keyed<'_>) -> u64 {
     fingerprint::of_bytes(keyed.command) | TAG
 }
 
-pub(in crate::service) enum Admission {
+pub(crate) enum Admission {
     First(Arc<Record>),
     Repeat(Arc<Record>),
     Refused(Refusal),
 }
 
 #[derive(Default)]
-pub(in crate::service) struct Keys {
+pub(crate) struct Keys {
     by_key: BTreeMap<Arc<[u8]>, Arc<Record>>,
     by_expiry: BTreeMap<Expiry, Arc<Record>>,
     with_reply: BTreeSet<Expiry>,
@@ -107,16 +107,16 @@ pub(in crate::service) struct Keys {
 
 impl Keys {
     /// Follows this table.
-    pub(in crate::service) fn usage(&self) -> Arc<Mutex<Usage>> {
+    pub(crate) fn usage(&self) -> Arc<Mutex<Usage>> {
         self.usage.clone()
     }
 
     /// Zero without keys.
-    pub(in crate::service) const fn digest(&self) -> u64 {
+    pub(crate) const fn digest(&self) -> u64 {
         self.digest
     }
 
-    pub(in crate::service) fn admit(
+    pub(crate) fn admit(
         &mut self,
         keyed: &Keyed<'_>,
         origin: Origin,
@@ -141,13 +141,13 @@ impl Keys {
 
     /// The commands whose replies have been dropped since the last call, if there are any.
     #[inline]
-    pub(in crate::service) fn take_released(&mut self) -> Option<Vec<Origin>> {
+    pub(crate) fn take_released(&mut self) -> Option<Vec<Origin>> {
         (!self.released.is_empty()).then(|| mem::take(&mut self.released))
     }
 
     /// Makes all keys expire later. The time must have advanced by as much.
     #[cold]
-    pub(in crate::service) fn postpone(&mut self, by_ms: u64) {
+    pub(crate) fn postpone(&mut self, by_ms: u64) {
         self.postponed_ms += by_ms;
         self.digest =
             self.by_expiry.values().fold(0, |digest, record| digest ^ record.hash(self.postponed_ms));
@@ -179,7 +179,7 @@ impl Keys {
     }
 
     /// Call it for each admission, in order, once the run has been executed. Returns the reply for the client.
-    pub(in crate::service) fn complete(
+    pub(crate) fn complete(
         &mut self,
         admission: Admission,
         executed: impl FnOnce() -> Option<Vec<u8>>,
@@ -211,7 +211,7 @@ impl Keys {
 
     /// A repeat earlier in the run, or a snapshot, may still need the reply of a record that is removed.
     #[inline]
-    pub(in crate::service) fn expire(&mut self, time_ms: u64) {
+    pub(crate) fn expire(&mut self, time_ms: u64) {
         while let Some(first) =
             self.by_expiry.first_entry().filter(|first| first.key().0 + self.postponed_ms < time_ms)
         {
@@ -226,12 +226,12 @@ impl Keys {
         }
     }
 
-    pub(in crate::service) fn freeze(&self) -> FrozenKeys {
+    pub(crate) fn freeze(&self) -> FrozenKeys {
         FrozenKeys(self.by_expiry.values().cloned().collect(), self.postponed_ms)
     }
 
     /// Also returns the rest of the snapshot.
-    pub(in crate::service) fn read(mut from: impl Read) -> io::Result<(Self, impl Read)> {
+    pub(crate) fn read(mut from: impl Read) -> io::Result<(Self, impl Read)> {
         let mut keys = Self::default();
         let mut magic = [0; 4];
         from.read_exact(&mut magic)?;
@@ -255,10 +255,10 @@ impl Keys {
 }
 
 /// The records, and how much later they expire.
-pub(in crate::service) struct FrozenKeys(Vec<Arc<Record>>, u64);
+pub(crate) struct FrozenKeys(Vec<Arc<Record>>, u64);
 
 impl FrozenKeys {
-    pub(in crate::service) fn write(self, to: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write(self, to: &mut dyn Write) -> io::Result<()> {
         if self.0.is_empty() {
             return Ok(());
         }

@@ -4,11 +4,12 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use tokio::time::sleep;
 
-use super::{
-    gate::Gate,
-    idempotency::{Fullness, MAX_KEY_BYTES},
+use super::gate::Gate;
+use crate::{
+    alarm::AlarmKind,
+    service::machine::idempotency::{Fullness, MAX_KEY_BYTES},
+    support::unwind::lock,
 };
-use crate::{alarm::AlarmKind, support::unwind::lock};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

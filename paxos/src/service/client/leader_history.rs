@@ -5,8 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::error::Error;
-use crate::cause::UnavailableCause;
+use crate::{cause::UnavailableCause, service::error::Error};
 
 /// Counts how often a group has lost or gained its leader. The count is odd while it has none.
 #[derive(Debug, Default)]

@@ -4,6 +4,19 @@
 //! At version 0 the machine is indistinguishable from its sessions. Nodes that run only those can therefore share a
 //! group with it.
 
+pub(crate) mod executor;
+pub(crate) mod format;
+pub(crate) mod history;
+pub(crate) mod idempotency;
+pub(crate) mod published;
+mod reader;
+pub(crate) mod state;
+#[cfg(all(test, feature = "testing"))]
+mod tests;
+pub(crate) mod timer_runs;
+pub(crate) mod versions;
+pub(crate) mod watchers;
+
 use std::{
     boxed::Box,
     fmt,
@@ -16,9 +29,9 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{
+use self::{
     executor::{Executor, HandWritten},
-    format::{self, Entry, Query, Timer},
+    format::{Entry, Query, Timer},
     history::{History, Page},
     idempotency::{Admission, FrozenKeys, Keyed, Keys, Refusal},
     published::Published,
@@ -56,8 +69,8 @@ pub struct Machine<S> {
     keys: Keys,
     /// Not part of the digest, because replicas may retain different parts of it.
     history: History,
-    pub(super) version: watch::Sender<u32>,
-    pub(super) applied: Arc<watch::Sender<Slot>>,
+    pub(crate) version: watch::Sender<u32>,
+    pub(crate) applied: Arc<watch::Sender<Slot>>,
     pub(super) published: Arc<Published>,
     #[cfg(feature = "testing")]
     pub(crate) observer: Option<Box<Observer>>,

@@ -10,11 +10,11 @@ use std::{
 };
 
 /// Whether a command is executed depends on it, so it cannot change.
-pub(in crate::service) const MAX_KEY_BYTES: usize = 256 << 20;
+pub(crate) const MAX_KEY_BYTES: usize = 256 << 20;
 
 /// The sizes of a table's keys, by the second in which they expire.
 #[derive(Default)]
-pub(in crate::service) struct Usage {
+pub(crate) struct Usage {
     by_second: BTreeMap<u64, usize>,
     bytes: usize,
     /// That of the table.
@@ -39,7 +39,7 @@ impl Usage {
         }
     }
 
-    pub(in crate::service) fn bytes_at(&self, time_ms: u64) -> usize {
+    pub(crate) fn bytes_at(&self, time_ms: u64) -> usize {
         let second = time_ms.saturating_sub(self.postponed_ms) / 1_000;
         self.bytes - self.by_second.range(..second).map(|(_, bytes)| bytes).sum::<usize>()
     }
@@ -47,7 +47,7 @@ impl Usage {
 
 /// Each level is left well below where it is entered, so that the alarm does not flap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::service) enum Fullness {
+pub(crate) enum Fullness {
     Normal,
     High,
     Full,
@@ -55,7 +55,7 @@ pub(in crate::service) enum Fullness {
 
 impl Fullness {
     /// A table that refuses keys is mostly just below its limit, because others keep expiring.
-    pub(in crate::service) const fn next(self, bytes: usize, has_refused: bool) -> Self {
+    pub(crate) const fn next(self, bytes: usize, has_refused: bool) -> Self {
         match (percent(bytes), self) {
             (100.., _) | (95.., Self::Full) => Self::Full,
             (95.., _) if has_refused => Self::Full,
@@ -64,7 +64,7 @@ impl Fullness {
         }
     }
 
-    pub(in crate::service) fn alarm(self, bytes: usize) -> Option<String> {
+    pub(crate) fn alarm(self, bytes: usize) -> Option<String> {
         let consequence = match self {
             Self::Normal => return None,
             Self::High => "once it is full, commands with a new key will be refused",

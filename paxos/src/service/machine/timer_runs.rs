@@ -1,4 +1,4 @@
-//! What a [`Machine`](super::Machine) observes of its timer's commands, for the leader's task. None of it is replicated.
+//! What a [`Machine`](crate::service::Machine) observes of its timer's commands, for the leader's task. None of it is replicated.
 
 use std::{
     boxed::Box,
@@ -19,7 +19,7 @@ const MAX_GAP_MS: u64 = 10_000;
 const MAX_REFUSAL_CHARS: usize = 300;
 
 #[derive(Default)]
-pub(super) struct TimerRuns {
+pub(crate) struct TimerRuns {
     /// The times of the first and the last run of the latest series, whichever nodes have led.
     series_ms: Mutex<(u64, u64)>,
     /// Weak, so that no copy of the state outlives the leader's term.
@@ -27,20 +27,20 @@ pub(super) struct TimerRuns {
 }
 
 /// A run that this node is about to append.
-pub(super) struct Expected {
+pub(crate) struct Expected {
     slot: Slot,
     pub(super) wants_digests: bool,
-    pub(super) observation: Mutex<Option<Observation>>,
+    pub(crate) observation: Mutex<Option<Observation>>,
 }
 
-pub(super) struct Observation {
+pub(crate) struct Observation {
     pub(super) reply: Option<Bytes>,
     /// The state before and after the command, if that was wanted and possible.
-    pub(super) digests: Vec<Box<dyn DigestSource>>,
+    pub(crate) digests: Vec<Box<dyn DigestSource>>,
 }
 
 impl TimerRuns {
-    pub(super) fn expect(&self, slot: Slot, wants_digests: bool) -> Arc<Expected> {
+    pub(crate) fn expect(&self, slot: Slot, wants_digests: bool) -> Arc<Expected> {
         let expected = Arc::new(Expected { slot, wants_digests, observation: Mutex::default() });
         *lock(&self.expected) = Arc::downgrade(&expected);
         expected
@@ -56,7 +56,7 @@ impl TimerRuns {
     }
 
     /// For how long the timer has been running again and again.
-    pub(super) fn series(&self) -> Duration {
+    pub(crate) fn series(&self) -> Duration {
         let (first_ms, last_ms) = *lock(&self.series_ms);
         Duration::from_millis(last_ms.saturating_sub(first_ms))
     }
@@ -64,7 +64,7 @@ impl TimerRuns {
 
 impl Observation {
     /// One line, if the reply is an `Err`.
-    pub(super) fn refusal(&self) -> Option<String> {
+    pub(crate) fn refusal(&self) -> Option<String> {
         let text = describe(&error_of(self.reply.as_ref()?)?);
         Some(text.chars().take(MAX_REFUSAL_CHARS).map(|it| if it.is_control() { ' ' } else { it }).collect())
     }

@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::{
-    format::{Uptime, correction_after, raise_after},
-    gate::{Gate, POLL_INTERVAL},
-    published::STEP_TIMEOUT_MS,
-};
+use super::gate::{Gate, POLL_INTERVAL};
 use crate::{
     planted::{self, Bug},
+    service::machine::{
+        format::{Uptime, correction_after, raise_after},
+        published::STEP_TIMEOUT_MS,
+    },
     support::unwind::lock,
     types::Ballot,
 };

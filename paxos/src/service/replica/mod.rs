@@ -1,5 +1,15 @@
 //! A service on one node.
 
+mod effects;
+mod evaluations;
+mod gate;
+mod intake;
+mod key_monitor;
+mod leading;
+mod local;
+mod outages;
+mod streak;
+
 use std::{
     boxed::Box,
     fmt, format,
@@ -10,18 +20,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{
-    format::{Query, Timer},
-    gate::Gate,
-    handle::Handle,
-    idempotency::Keyed,
-    intake::Intake,
-    key_monitor, leading,
-    local::{self, Local},
-    machine::Machine,
-    published::Published,
-    versions,
-};
+use self::{gate::Gate, intake::Intake, local::Local};
 use crate::{
     alarm::AlarmKind,
     error::ReadError,
@@ -30,6 +29,16 @@ use crate::{
         ext::{GroupExt as _, NodeExt as _},
     },
     planted::{self, Bug},
+    service::{
+        client::handle::Handle,
+        machine::Machine,
+        machine::{
+            format::{Query, Timer},
+            idempotency::Keyed,
+            published::Published,
+            versions,
+        },
+    },
     sessions::Link,
     state_machine::StateMachine,
     support::{opaque::Opaque, unwind::caught},

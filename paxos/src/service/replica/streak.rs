@@ -12,7 +12,7 @@ use std::{format, string::String, time::Duration};
 
 use tokio::time::Instant;
 
-use super::format::Timer;
+use crate::service::machine::format::Timer;
 
 /// Shorter failures are expected, as while a migration creates the timer's table.
 pub(super) const ALARM_DELAY: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! What a [`Machine`](super::Machine) needs from a service's state, wherever that is.
+//! What a [`Machine`](crate::service::Machine) needs from a service's state, wherever that is.
 
 use std::{boxed::Box, vec::Vec};
 

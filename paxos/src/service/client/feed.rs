@@ -3,13 +3,19 @@
 use std::{collections::VecDeque, fmt, marker::PhantomData};
 
 use super::{
-    error::{Error, rejected},
-    format::Query,
     handle::{Handle, endpoint},
-    history::{Page, Position, Record},
     watch::Waiter,
 };
-use crate::typed::{Service, decode_command, decode_reply, encode_query, is_undecoded};
+use crate::{
+    service::{
+        error::{Error, rejected},
+        machine::{
+            format::Query,
+            history::{Page, Position, Record},
+        },
+    },
+    typed::{Service, decode_command, decode_reply, encode_query, is_undecoded},
+};
 
 /// The commands that one group of the service `S` has executed, in order and once each, with their replies.
 ///

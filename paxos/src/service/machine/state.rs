@@ -1,4 +1,4 @@
-//! What a [`Machine`](super::Machine) replicates in addition to its sessions, and the prefix of its snapshots.
+//! What a [`Machine`](crate::service::Machine) replicates in addition to its sessions, and the prefix of its snapshots.
 //!
 //! ```text
 //! prefix = ""                                                         at version 0
@@ -37,9 +37,9 @@ const MAX_TIME_MS: u64 = 253_402_300_799_999;
 /// At version 0 it is the default.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct State {
-    pub(super) version: u32,
+    pub(crate) version: u32,
     /// The time of the latest command.
-    pub(super) time_ms: u64,
+    pub(crate) time_ms: u64,
     continuity: Continuity,
 }
 
@@ -148,12 +148,12 @@ impl State {
     }
 
     /// Assumes that there is no further outage until `time_ms`.
-    pub(super) const fn uptime_at(&self, time_ms: u64) -> u64 {
+    pub(crate) const fn uptime_at(&self, time_ms: u64) -> u64 {
         time_ms.saturating_sub(self.continuity.downtime_ms)
     }
 
     /// Whether `leader` has recorded the outage that preceded its term.
-    pub(super) fn is_served_by(&self, leader: Option<Ballot>) -> bool {
+    pub(crate) fn is_served_by(&self, leader: Option<Ballot>) -> bool {
         leader == Some(self.continuity.serving)
     }
 
@@ -167,14 +167,14 @@ impl State {
 
     /// The context at `clock_ms`, or at the latest command if that is later.
     #[inline]
-    pub(super) fn stamp(&self, clock_ms: u64) -> Stamp {
+    pub(crate) fn stamp(&self, clock_ms: u64) -> Stamp {
         let Continuity { token, since_ms, downtime_ms, .. } = self.continuity;
         let time_ms = self.time_ms.max(clock_ms.min(MAX_TIME_MS));
         Stamp { time_ms, seed: 0, token, since_ms: since_ms.min(time_ms), downtime_ms, version: self.version }
     }
 
     /// The time of a new version. It overtakes the tokens, so that those of all replicas continue from it.
-    pub(super) const fn time_of_raise(&self, clock_ms: u64) -> u64 {
+    pub(crate) const fn time_of_raise(&self, clock_ms: u64) -> u64 {
         let reached = self.continuity.token / TOKENS_PER_MILLISECOND;
         // Such tokens come from one snapshot, so they are equal already.
         let was_set_back = reached > self.time_ms + 1_000;

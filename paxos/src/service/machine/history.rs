@@ -1,4 +1,4 @@
-//! The recent commands that a replica retains for [feeds](super::Feed), and the query that returns them.
+//! The recent commands that a replica retains for [feeds](crate::service::Feed), and the query that returns them.
 
 use std::{collections::VecDeque, convert::Infallible, fmt, str::FromStr, sync::Arc, vec::Vec};
 
@@ -6,8 +6,9 @@ use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{error::Error, format::POSITIONED};
+use super::format::POSITIONED;
 use crate::{
+    service::error::Error,
     typed::{Dispatcher, Service},
     types::Slot,
 };
@@ -18,7 +19,7 @@ const MAX_REPLY_BYTES: usize = 4 << 20;
 /// About what a record takes in addition to its content.
 const RECORD_BYTES: usize = 128;
 
-/// A place in the [`Feed`](super::Feed) of one group, which is the same on all nodes. Store it with `serde` or as
+/// A place in the [`Feed`](crate::service::Feed) of one group, which is the same on all nodes. Store it with `serde` or as
 /// text. The default is before the first command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
@@ -32,7 +33,7 @@ impl Position {
         [POSITIONED, &self.slot.0.to_le_bytes(), &self.command.to_le_bytes(), answer].concat().into()
     }
 
-    pub(super) fn split_off(answer: &[u8]) -> Option<(Self, &[u8])> {
+    pub(crate) fn split_off(answer: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = answer.strip_prefix(POSITIONED)?;
         Some((Self { slot: Slot(rest.try_get_u64_le().ok()?), command: rest.try_get_u64_le().ok()? }, rest))
     }
@@ -57,10 +58,10 @@ impl FromStr for Position {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub(super) position: Position,
-    pub(super) command: ByteBuf,
-    pub(super) reply: Option<ByteBuf>,
+pub(crate) struct Record {
+    pub(crate) position: Position,
+    pub(crate) command: ByteBuf,
+    pub(crate) reply: Option<ByteBuf>,
 }
 
 impl Record {
@@ -71,9 +72,9 @@ impl Record {
 
 /// Consecutive records, and the position before them.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Page {
-    pub(super) start: Position,
-    pub(super) records: Vec<Record>,
+pub(crate) struct Page {
+    pub(crate) start: Position,
+    pub(crate) records: Vec<Record>,
 }
 
 impl Page {
@@ -143,7 +144,7 @@ impl History {
         Page { start: self.start, records: self.records.into_iter().map(Arc::unwrap_or_clone).collect() }
     }
 
-    pub(super) fn query(&self, after: &[u8]) -> Bytes {
+    pub(crate) fn query(&self, after: &[u8]) -> Bytes {
         let Ok(answer) = Dispatcher::<Self>::query(after, |after| Ok::<_, Infallible>(self.page(after)));
         answer
     }

@@ -14,18 +14,18 @@ const MAGIC: &[u8] = b"PSVC";
 /// corrections of the time.
 const CAPABILITIES: &[u8] = &[1, 1];
 
-pub(super) fn announcement(version: u32) -> Bytes {
+pub(crate) fn announcement(version: u32) -> Bytes {
     [MAGIC, &version.to_le_bytes(), CAPABILITIES].concat().into()
 }
 
 /// Whether only a release before 0.2.6 announces `metadata`. A witness, or a node in plain `Sessions`, has no [`MAGIC`].
-pub(super) fn is_from_old_release(metadata: &[u8]) -> bool {
+pub(crate) fn is_from_old_release(metadata: &[u8]) -> bool {
     let rest = metadata.strip_prefix(MAGIC);
     rest.is_some_and(|rest| rest.len() < size_of::<u32>() + CAPABILITIES.len())
 }
 
 /// Whether the voters that are known to run the service, or are witnesses, form a quorum.
-pub(super) fn has_quorum_of_services(own: NodeId, members: &Membership, peers: &[PeerHealth]) -> bool {
+pub(crate) fn has_quorum_of_services(own: NodeId, members: &Membership, peers: &[PeerHealth]) -> bool {
     let runs_service = |node| {
         peers.iter().any(|peer| peer.node == node && peer.announced.as_deref().and_then(announced).is_some())
     };
@@ -39,14 +39,14 @@ fn announced(metadata: &[u8]) -> Option<u32> {
 
 /// The version of each member that must support a new one. `None` if it has not announced any.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Versions {
+pub(crate) struct Versions {
     members: BTreeMap<NodeId, Option<u32>>,
     /// All nodes of a sharded cluster, because any of them may receive a replica.
     cluster: BTreeMap<NodeId, Option<u32>>,
 }
 
 impl Versions {
-    pub(super) fn of((own, own_version): (NodeId, u32), members: &Membership, peers: &[PeerHealth]) -> Self {
+    pub(crate) fn of((own, own_version): (NodeId, u32), members: &Membership, peers: &[PeerHealth]) -> Self {
         // An initial member that is never started must not block a new group.
         let are_disks_recorded = members.members.iter().any(|member| member.storage.is_some());
         let counted =
@@ -63,7 +63,7 @@ impl Versions {
         Self { members: counted.chain([(own, own_version)]).collect(), cluster: BTreeMap::new() }
     }
 
-    pub(super) fn within(self, cluster: Self) -> Self {
+    pub(crate) fn within(self, cluster: Self) -> Self {
         Self { cluster: cluster.members, ..self }
     }
 
@@ -72,24 +72,24 @@ impl Versions {
     }
 
     /// The newest version that all members are known to support.
-    pub(super) fn common(&self) -> u32 {
+    pub(crate) fn common(&self) -> u32 {
         let members = self.members.values().map(|version| version.unwrap_or(0));
         // Every node of a sharded service has version 1, so one that is down need not keep it from a new group.
         members.chain(self.cluster.values().map(|version| version.unwrap_or(1))).min().unwrap_or(0)
     }
 
     /// Whether a member has announced a version below `needed`.
-    pub(super) fn rule_out(&self, needed: u32) -> bool {
+    pub(crate) fn rule_out(&self, needed: u32) -> bool {
         self.all().values().flatten().any(|version| *version < needed)
     }
 
     /// Whether `node` is up, and runs a version below `version`.
-    pub(super) fn is_older(&self, node: NodeId, version: u32) -> bool {
+    pub(crate) fn is_older(&self, node: NodeId, version: u32) -> bool {
         self.members.get(&node).copied().flatten().is_some_and(|announced| announced < version)
     }
 
     /// Names the members that prevent version `needed`.
-    pub(super) fn explain(&self, needed: u32) -> String {
+    pub(crate) fn explain(&self, needed: u32) -> String {
         let obstacle = |(node, version): (&NodeId, &Option<u32>)| match version {
             Some(version) if *version >= needed => None,
             Some(version) => Some(format!("node {node} runs version {version}")),

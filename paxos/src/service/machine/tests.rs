@@ -9,11 +9,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    format::{Uptime, stamp},
-    *,
+    Machine,
+    format::{self, Uptime, stamp},
+    set_time_back_to,
 };
 use crate::{
     recovery::poison::scope,
+    service::{Context, now, seed},
     sessions::{Answer, Call, Command, Sessions},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
     testing::state_machine::{check, check_wrapper},
@@ -267,7 +269,7 @@ fn a_time_that_was_set_back_stays_there_while_the_tokens_rise() {
     let mut machine = machine::<2>();
     apply(&mut machine, &[format::raise(1, 9_000_000)]).unwrap();
     let before = machine.published.state().stamp(0);
-    machine::set_time_back_to(&mut machine, 100);
+    set_time_back_to(&mut machine, 100);
     let next = format::raise(2, machine.published.state().time_of_raise(200));
     apply(&mut machine, &[next]).unwrap();
     let after = machine.published.state().stamp(0);

@@ -1,4 +1,4 @@
-//! What a [`Machine`](super::Machine), its queries and the tasks of its replica publish for each other.
+//! What a [`Machine`](crate::service::Machine), its queries and the tasks of its replica publish for each other.
 
 use std::{
     ops::Deref,
@@ -26,30 +26,30 @@ use crate::{
 };
 
 /// How long commands wait for the leader to record a step of cluster time.
-pub(super) const STEP_TIMEOUT_MS: u64 = 5_000;
+pub(crate) const STEP_TIMEOUT_MS: u64 = 5_000;
 /// Before a query that has lacked the time is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
-pub(super) struct Published {
+pub(crate) struct Published {
     state: Mutex<State>,
     /// Set by the replica.
-    pub(super) clock: OnceLock<ClusterClock>,
-    pub(super) watchers: Watchers,
+    pub(crate) clock: OnceLock<ClusterClock>,
+    pub(crate) watchers: Watchers,
     /// Wakes the timer's task after commands.
-    pub(super) applied: Notify,
-    pub(super) has_skipped_timer: AtomicBool,
-    pub(super) timer_runs: TimerRuns,
+    pub(crate) applied: Notify,
+    pub(crate) has_skipped_timer: AtomicBool,
+    pub(crate) timer_runs: TimerRuns,
     /// A restore replaces the table, and with it this.
-    pub(super) key_usage: Mutex<Arc<Mutex<Usage>>>,
+    pub(crate) key_usage: Mutex<Arc<Mutex<Usage>>>,
     /// The keys that a full table has refused, and that the metrics do not count yet.
-    pub(super) refused_keys: AtomicU64,
+    pub(crate) refused_keys: AtomicU64,
     /// The group is known to have reached this uptime; see `outages`.
-    pub(super) known_uptime_ms: AtomicU64,
+    pub(crate) known_uptime_ms: AtomicU64,
     /// How often a query has got an old time, because the current one was unknown.
     untimed_queries: AtomicU64,
     /// The members' versions, when they had last been unchanged for a while.
-    pub(super) settled_versions: Mutex<Option<Versions>>,
+    pub(crate) settled_versions: Mutex<Option<Versions>>,
 }
 
 impl Published {
@@ -57,12 +57,12 @@ impl Published {
         Self { key_usage: Mutex::new(key_usage), ..Self::default() }
     }
 
-    pub(super) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> State {
         *lock(&self.state)
     }
 
     /// `None` until the node knows cluster time, and between a step and its record.
-    pub(super) fn moment(&self, state: &State) -> Option<Moment> {
+    pub(crate) fn moment(&self, state: &State) -> Option<Moment> {
         self.clock.get()?.moment_after(state.time_ms).filter(|Moment { now_ms, stepped_to_ms, .. }| {
             state.version == 0
                 || *stepped_to_ms <= state.time_ms
@@ -71,7 +71,7 @@ impl Published {
     }
 
     /// Submits a query at the call. If it should be current, and may have had an old time, it is repeated with the right one.
-    pub(super) fn query<T: Deref<Target = Self>, G: Deref<Target = Group>>(
+    pub(crate) fn query<T: Deref<Target = Self>, G: Deref<Target = Group>>(
         this: T,
         group: G,
         read: Read,

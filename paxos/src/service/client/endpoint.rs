@@ -11,12 +11,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::error::Error;
-use crate::node::Read;
+use crate::{node::Read, service::error::Error};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The way from a [`Handle`](super::Handle) to its service, for encoded requests. Implement it to reach the service over a
+/// The way from a [`Handle`](crate::service::Handle) to its service, for encoded requests. Implement it to reach the service over a
 /// protocol of your own. Watches and feeds then poll every 100 ms.
 #[async_trait]
 pub trait Endpoint: Send + Sync + 'static {
@@ -38,9 +37,9 @@ pub trait Endpoint: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Cursor {
     /// The epoch of the replica that has answered, or 0.
-    pub(super) epoch: u64,
+    pub(crate) epoch: u64,
     /// How many runs that replica had applied at least, and the hash of its answer. `None` for another query.
-    pub(super) seen: Option<(u64, u64)>,
+    pub(crate) seen: Option<(u64, u64)>,
 }
 
 /// [`Endpoint::watch`] for a node that cannot wait.
@@ -55,7 +54,7 @@ pub async fn poll(
     Ok((endpoint.query(Read::Linearizable, query).await?, Cursor { epoch: 0, seen: Some((0, 0)) }))
 }
 
-pub(super) fn hash(answer: &[u8]) -> u64 {
+pub(crate) fn hash(answer: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(answer);
     hasher.finish()

@@ -18,20 +18,23 @@ use tokio::{
 };
 
 use super::{
-    endpoint::{Cursor, Endpoint, hash},
-    error::Error,
     evaluations::{Evaluated, Evaluations, SharedRead},
-    handle::Handle,
     intake::Intake,
-    leader_history::LeaderHistory,
-    published::Published,
-    session::Session,
-    watchers::Subscription,
 };
 use crate::{
     error::ReadError,
     node::{Group, Liveness, Read},
     planted::{self, Bug},
+    service::{
+        client::{
+            endpoint::{Cursor, Endpoint, hash},
+            handle::Handle,
+            leader_history::LeaderHistory,
+            session::Session,
+        },
+        error::Error,
+        machine::{published::Published, watchers::Subscription},
+    },
     sessions::{Batcher, ClientOptions, Link},
     support::small_bytes::SmallBytes,
     typed::{Service, topics::Topic},

@@ -4,25 +4,25 @@ use std::{fmt, marker::PhantomData, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{
-    endpoint::Endpoint,
-    error::{Error, decode_answer, rejected},
-    format::Query,
-    history::Position,
-    idempotency::{IdempotencyKey, Refusal},
-    session::Session,
-    watch::Watch,
-};
+use super::{endpoint::Endpoint, session::Session, watch::Watch};
 use crate::{
     error::ProposeError,
     node::Read,
+    service::{
+        error::{Error, decode_answer, rejected},
+        machine::{
+            format::Query,
+            history::Position,
+            idempotency::{IdempotencyKey, Refusal},
+        },
+    },
     support::{small_bytes::SmallBytes, unwind::caught},
     typed::{Service, TypedError, check_command, decode_reply, encode_query, fingerprint},
 };
 
 /// Sends commands and queries to the replicated service `S`.
 ///
-/// In a node, get one from [`Replica::handle`](super::Replica::handle), and in another process from
+/// In a node, get one from [`Replica::handle`](crate::service::Replica::handle), and in another process from
 /// `paxos_transports::client::connect`. Clones are cheap, and any number of requests may run concurrently.
 pub struct Handle<S> {
     route: Arc<Route>,
@@ -55,7 +55,7 @@ impl<S: Service> Handle<S> {
         Self::with_session(Arc::new(endpoint), None)
     }
 
-    pub(super) fn with_session(endpoint: Arc<dyn Endpoint>, session: Option<Arc<Session>>) -> Self {
+    pub(crate) fn with_session(endpoint: Arc<dyn Endpoint>, session: Option<Arc<Session>>) -> Self {
         Self { route: Arc::new(Route { endpoint, session }), service: PhantomData }
     }
 
@@ -141,7 +141,7 @@ impl<S: Service> Handle<S> {
         async move { decode_answer(&endpoint.query(read, query?).await?) }
     }
 
-    /// Like [`query`](Self::query). A [`Feed`](super::Feed) after the position returns exactly the commands that the answer
+    /// Like [`query`](Self::query). A [`Feed`](crate::service::Feed) after the position returns exactly the commands that the answer
     /// lacks. The node's commands wait while this query runs, even in a SQLite service.
     pub fn query_with_position(
         &self,

@@ -18,17 +18,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     effects::Effects,
-    format::{Query, Timer, Uptime, stamp},
     gate::Gate,
     outages,
     streak::{ALARM_DELAY, Run, Streak},
-    timer_runs::Observation,
 };
 use crate::{
     alarm::AlarmKind,
     core::Append,
     error::{ProposeError, ReadError},
     planted::{self, Bug},
+    service::machine::{
+        format::{Query, Timer, Uptime, stamp},
+        timer_runs::Observation,
+    },
     sessions::{Command, SessionId},
     support::unwind::lock,
     typed::IF_DUE,

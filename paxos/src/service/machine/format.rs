@@ -1,4 +1,4 @@
-//! The log entries and the queries of a [`Machine`](super::Machine).
+//! The log entries and the queries of a [`Machine`](crate::service::Machine).
 //!
 //! ```text
 //! entry   = call header, [stamp], payload                a client's command; see `sessions`
@@ -29,18 +29,18 @@
 //! | `\x82\xf0\x5b` | a migration with a time | `backends/src/sql/migration.rs` |
 //! | `\x82\xf1\x5b` | the seed of a migration | `backends/src/sql/migration.rs` |
 //! | `\x82\xf3` | a command that is executed if it is due | `paxos/src/typed/service.rs` |
-//! | `\x83\xf1\x1a` | a raise | `paxos/src/service/format.rs` |
-//! | `\x83\xee\x1a` | a correction | `paxos/src/service/format.rs` |
-//! | `\x84\xf2` | a stamp | `paxos/src/service/format.rs` |
-//! | `\x85\xef\x1b` | an idempotency key | `paxos/src/service/idempotency/key.rs` |
+//! | `\x83\xf1\x1a` | a raise | `paxos/src/service/machine/format.rs` |
+//! | `\x83\xee\x1a` | a correction | `paxos/src/service/machine/format.rs` |
+//! | `\x84\xf2` | a stamp | `paxos/src/service/machine/format.rs` |
+//! | `\x85\xef\x1b` | an idempotency key | `paxos/src/service/machine/idempotency/key.rs` |
 //! | `\xffbehavior` | the command that fixes the behavior of an empty database | `backends/src/sql/behavior.rs` |
 //! | `\xfffingerprint` | the command at which replicas hash their databases | `backends/src/sql/fingerprint.rs` |
 //! | `\xffinterpreter` | a command that switches or confirms the interpreter's version | `paxos/src/state_machine/interpreter.rs` |
 //! | `\xffmigrate` | a migration | `backends/src/sql/migration.rs` |
 //! | `\xffversion` | the command that records the version of SQLite | `backends/src/sql/version.rs` |
-//! | `\xffF` | a query of the feed | `paxos/src/service/format.rs` |
-//! | `\xffP` | a query, and its answer, with the feed's position | `paxos/src/service/format.rs` |
-//! | `\xffT` | the query for the next timer | `paxos/src/service/format.rs` |
+//! | `\xffF` | a query of the feed | `paxos/src/service/machine/format.rs` |
+//! | `\xffP` | a query, and its answer, with the feed's position | `paxos/src/service/machine/format.rs` |
+//! | `\xffT` | the query for the next timer | `paxos/src/service/machine/format.rs` |
 //!
 //! In place of a reply, 0xFF and one more byte are the `Refusal` of an idempotency key. An entry's first byte, from 0 to 3,
 //! belongs to `sessions`.
@@ -57,7 +57,7 @@ use crate::{
 };
 
 const STAMP: &[u8] = b"\x84\xf2";
-pub(super) const STAMP_BYTES: usize = 20;
+pub(crate) const STAMP_BYTES: usize = 20;
 const RAISE: &[u8] = b"\x83\xf1\x1a";
 const CORRECTION: &[u8] = b"\x83\xee\x1a";
 /// Precedes a `u64` in CBOR.
@@ -93,7 +93,7 @@ pub(crate) enum Uptime {
 }
 
 impl Uptime {
-    pub(super) const UNKNOWN: Self = Self::AtLeast(0);
+    pub(crate) const UNKNOWN: Self = Self::AtLeast(0);
 
     fn parse(bytes: &[u8]) -> Option<Self> {
         let (is_exact, rest) = bytes.split_first()?;
@@ -106,7 +106,7 @@ impl Uptime {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Body<'a> {
     /// The time and the seed.
-    pub(super) stamp: Option<(u64, u64)>,
+    pub(crate) stamp: Option<(u64, u64)>,
     payload: &'a [u8],
 }
 
@@ -230,7 +230,7 @@ pub fn stamp(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
 
 /// Writes what follows the header of a stamped command.
 #[inline]
-pub(super) fn put_stamped(to: &mut impl BufMut, time_ms: u64, seed: u64, payload: &[u8]) {
+pub(crate) fn put_stamped(to: &mut impl BufMut, time_ms: u64, seed: u64, payload: &[u8]) {
     let mut stamp = [WORD; STAMP_BYTES];
     stamp[..2].copy_from_slice(STAMP);
     stamp[3..11].copy_from_slice(&time_ms.to_be_bytes());
@@ -244,13 +244,13 @@ pub fn raise(version: u32, time_ms: u64) -> Bytes {
     [&[BARE], RAISE, &version.to_be_bytes(), &[WORD], &time_ms.to_be_bytes()].concat().into()
 }
 
-pub(super) fn raise_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
+pub(crate) fn raise_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
     let (Uptime::AtLeast(uptime_ms) | Uptime::Exactly(uptime_ms)) = uptime;
     let is_exact = matches!(uptime, Uptime::Exactly(_));
     [&*raise(version, time_ms), &[is_exact.into(), WORD], &uptime_ms.to_be_bytes()].concat().into()
 }
 
-pub(super) fn correction_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
+pub(crate) fn correction_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
     [&[BARE], CORRECTION, &raise_after(uptime, version, time_ms)[1 + RAISE.len()..]].concat().into()
 }
 

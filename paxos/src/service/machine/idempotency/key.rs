@@ -53,7 +53,7 @@ impl IdempotencyKey {
         }
     }
 
-    pub(in crate::service) fn prepend_to(&self, command: &[u8], digest: u64) -> Bytes {
+    pub(crate) fn prepend_to(&self, command: &[u8], digest: u64) -> Bytes {
         let retention = self.retention_seconds.to_be_bytes();
         [
             PREFIX,
@@ -75,16 +75,16 @@ impl AsRef<[u8]> for IdempotencyKey {
     }
 }
 
-pub(in crate::service) struct Keyed<'a> {
+pub(crate) struct Keyed<'a> {
     pub(super) key: &'a [u8],
     pub(super) digest: u64,
     pub(super) retention_ms: u64,
-    pub(in crate::service) command: &'a [u8],
+    pub(crate) command: &'a [u8],
 }
 
 impl<'a> Keyed<'a> {
     #[inline]
-    pub(in crate::service) fn parse(payload: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(payload: &'a [u8]) -> Option<Self> {
         let (digest, rest) = payload.strip_prefix(PREFIX)?.split_first_chunk()?;
         let (seconds, rest) = rest.strip_prefix(&[0x1a])?.split_first_chunk()?;
         let (length, rest) = rest.strip_prefix(&[0x58])?.split_first()?;
@@ -95,14 +95,14 @@ impl<'a> Keyed<'a> {
 
     /// The command without its key, if it has one.
     #[inline]
-    pub(in crate::service) fn strip(payload: &'a [u8]) -> &'a [u8] {
+    pub(crate) fn strip(payload: &'a [u8]) -> &'a [u8] {
         Self::parse(payload).map_or(payload, |keyed| keyed.command)
     }
 }
 
 /// Takes the place of a reply. No CBOR value begins with 0xFF.
 #[derive(Clone, Copy)]
-pub(in crate::service) enum Refusal {
+pub(crate) enum Refusal {
     OtherCommand,
     Full,
     ReplyLost,
@@ -113,7 +113,7 @@ impl Refusal {
         vec![0xff, self as u8]
     }
 
-    pub(in crate::service) fn check(reply: &[u8]) -> Result<(), Error> {
+    pub(crate) fn check(reply: &[u8]) -> Result<(), Error> {
         match reply {
             [0xff, 0] => Err(Error::Rejected(Reason::new(
                 Some(Code::KeyReused),

@@ -10,13 +10,11 @@ use tokio::{
 };
 use tracing::Instrument as _;
 
-use super::{
-    endpoint::{Cursor, Endpoint, hash},
-    error::{Error, decode_answer},
-};
+use super::endpoint::{Cursor, Endpoint, hash};
 use crate::{
     cause::UnavailableCause,
     planted::{self, Bug},
+    service::error::{Error, decode_answer},
     typed::Service,
 };
 
@@ -25,10 +23,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// An answer that its caller has not taken yet is replaced at most this often.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The current answer to a query, and then each later one; see [`Handle::watch`](super::Handle::watch).
+/// The current answer to a query, and then each later one; see [`Handle::watch`](crate::service::Handle::watch).
 ///
 /// It never goes backward or misses the final state, through failovers, snapshots and restarts. Nothing is buffered, so
-/// a slow reader skips intermediate answers and delays nobody. A [`Feed`](super::Feed) returns every change instead.
+/// a slow reader skips intermediate answers and delays nobody. A [`Feed`](crate::service::Feed) returns every change instead.
 pub struct Watch<S> {
     waiter: Waiter,
     query: Result<Bytes, Error>,

@@ -14,17 +14,19 @@ use std::{
 
 use bytes::BytesMut;
 
-use super::{
-    error::Error,
-    format::{STAMP_BYTES, put_stamped},
-    gate::{Gate, OVERLOADED},
-    idempotency::Keyed,
-};
+use super::gate::{Gate, OVERLOADED};
 use crate::{
     cause::UnavailableCause,
     error::ProposeError,
     host::{Condition, DISPUTE_REFUSAL, FILES_LOST_REFUSAL, STANDBY_REFUSAL},
     planted::{self, Bug},
+    service::{
+        error::Error,
+        machine::{
+            format::{STAMP_BYTES, put_stamped},
+            idempotency::Keyed,
+        },
+    },
     sessions::{Call, Command, Link, Outcomes},
     support::unwind::lock,
 };

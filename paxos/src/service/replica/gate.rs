@@ -9,14 +9,14 @@ use std::{
 
 use tokio::{sync::watch, time::sleep};
 
-use super::{
-    format::{Uptime, raise_after},
-    published::Published,
-    versions::{self, Versions},
-};
 use crate::{
     error::ProposeError,
     node::{ClusterClock, Group, Liveness, Moment},
+    service::machine::{
+        format::{Uptime, raise_after},
+        published::Published,
+        versions::{self, Versions},
+    },
     support::unwind::lock,
     types::{Ballot, Membership},
 };

@@ -9,9 +9,9 @@ use std::{
 
 use tokio::sync::{Notify, watch};
 
-use super::error::Error;
 use crate::{
     cause::UnavailableCause,
+    service::error::Error,
     support::unwind::lock,
     typed::topics::{Changed, Topic},
 };
@@ -19,10 +19,10 @@ use crate::{
 const MAX_WATCHES: usize = 100_000;
 
 #[derive(Default)]
-pub(super) struct Watchers {
+pub(crate) struct Watchers {
     table: Mutex<Table>,
     /// Somebody has begun to wait for this replica.
-    pub(super) demand: Notify,
+    pub(crate) demand: Notify,
 }
 
 #[derive(Default)]
@@ -42,14 +42,14 @@ impl Table {
     }
 }
 
-pub(super) struct Subscription<'a> {
+pub(crate) struct Subscription<'a> {
     watchers: &'a Watchers,
     topic: Option<Topic>,
     signal: watch::Receiver<()>,
 }
 
 impl Watchers {
-    pub(super) fn subscribe(&self, topic: Option<Topic>) -> Result<Subscription<'_>, Error> {
+    pub(crate) fn subscribe(&self, topic: Option<Topic>) -> Result<Subscription<'_>, Error> {
         let mut table = lock(&self.table);
         if table.count == MAX_WATCHES {
             return Err(Error::rejected(format!(
@@ -63,7 +63,7 @@ impl Watchers {
         Ok(Subscription { watchers: self, topic, signal: signal.subscribe() })
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         lock(&self.table).count == 0
     }
 
@@ -77,14 +77,14 @@ impl Watchers {
     }
 
     /// Ends the epoch, so that each watch starts again with a linearizable read.
-    pub(super) fn reset(&self) {
+    pub(crate) fn reset(&self) {
         let mut table = lock(&self.table);
         table.epoch = None;
         table.wake_all();
     }
 
     /// Fails all current and later watches.
-    pub(super) fn close(&self, why: String) {
+    pub(crate) fn close(&self, why: String) {
         lock(&self.table).closed.get_or_insert(why);
         self.reset();
     }
@@ -92,7 +92,7 @@ impl Watchers {
 
 impl Subscription<'_> {
     /// The epoch, and the number of runs so far.
-    pub(super) fn progress(&self) -> Result<(u64, u64), Error> {
+    pub(crate) fn progress(&self) -> Result<(u64, u64), Error> {
         let mut table = lock(&self.watchers.table);
         match &table.closed {
             Some(why) => Err(Error::unavailable(UnavailableCause::Stopped, why)),
@@ -100,7 +100,7 @@ impl Subscription<'_> {
         }
     }
 
-    pub(super) async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         // The sender exists as long as this subscription is counted.
         let _ = self.signal.changed().await;
     }
