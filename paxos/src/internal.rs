@@ -6,7 +6,7 @@ pub use bytes::Bytes;
 #[cfg(feature = "runtime")]
 pub use crate::{
     node::ext::{GroupExt, NodeExt, distort_monotonic_clock},
-    sessions::batcher::{Batcher, Link, Outcomes},
+    sessions::batcher::{Batcher, Link, Outcomes, Submitted},
     typed::group::TypedGroup,
 };
 #[cfg(feature = "std")]

@@ -75,7 +75,7 @@ mod tests;
 mod wire;
 
 #[cfg(feature = "runtime")]
-pub(crate) use self::batcher::{Batcher, Link, Outcomes};
+pub(crate) use self::batcher::{Batcher, Link, Outcomes, Submitted};
 
 #[cfg(feature = "runtime")]
 pub(crate) use self::wire::BARE;

@@ -2,9 +2,11 @@
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
-use bytes::Bytes;
-
-use super::{endpoint::Endpoint, session::Session, watch::Watch};
+use super::{
+    endpoint::Endpoint,
+    session::{Pending, Session},
+    watch::Watch,
+};
 use crate::{
     error::ProposeError,
     node::Read,
@@ -36,10 +38,11 @@ struct Route {
 }
 
 impl Route {
-    async fn call(&self, command: SmallBytes, version: u32) -> Result<Bytes, Error> {
+    #[inline]
+    fn submit(&self, command: SmallBytes, version: u32) -> Result<Pending<'_>, Error> {
         match &self.session {
-            Some(session) => session.call(command, version).await,
-            None => self.endpoint.call(command.into()).await,
+            Some(session) => session.submit(command, version),
+            None => Ok(Pending::Other(self.endpoint.call(command.into()))),
         }
     }
 }
@@ -73,8 +76,8 @@ impl<S: Service> Handle<S> {
         let route = self.route.clone();
         let encoded = Self::encode(command);
         async move {
-            let (command, version) = encoded?;
-            Self::decode(&route.call(command, version).await?)
+            let reply = encoded.and_then(|(command, version)| route.submit(command, version))?;
+            Self::decode(&reply.await?)
         }
     }
 
@@ -96,10 +99,11 @@ impl<S: Service> Handle<S> {
         });
         async move {
             let (command, version) = encoded?;
-            let reply = match route.call(command.clone(), version).await {
+            let reply = match route.submit(command.clone(), version)?.await {
                 // Only the session has lost it.
                 Err(Error::ReplyLost) if key.is_some() => {
-                    route.call(command, version).await.map_err(|_| Error::ReplyLost)?
+                    let repeat = async { route.submit(command, version)?.await };
+                    repeat.await.map_err(|_| Error::ReplyLost)?
                 }
                 reply => reply?,
             };

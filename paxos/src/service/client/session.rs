@@ -1,29 +1,53 @@
 //! The calls of a node's own handles.
 
-use std::{boxed::Box, sync::Arc};
+use std::{
+    boxed::Box,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
 
 use bytes::Bytes;
 
 use super::leader_history::LeaderHistory;
-use crate::{service::error::Error, sessions::Batcher, support::small_bytes::SmallBytes};
+use crate::{
+    service::error::Error,
+    sessions::{Batcher, Submitted},
+    support::small_bytes::SmallBytes,
+};
 
 pub(crate) struct Session {
     pub(crate) batcher: Batcher,
     pub(crate) leaders: Arc<LeaderHistory>,
-    /// Is told the version that a call needs, or `u32::MAX` if its command has not been checked. It may refuse the call.
+    /// Gets the version that a call needs, or `u32::MAX` if its command has not been checked. It may refuse the call.
     pub(crate) announce: Box<dyn Fn(u32) -> Result<(), Error> + Send + Sync>,
 }
 
 impl Session {
-    /// Submits the command before it returns, so that the future need not hold it.
     #[inline]
-    pub(crate) fn call(
-        &self,
-        command: SmallBytes,
-        version: u32,
-    ) -> impl Future<Output = Result<Bytes, Error>> {
+    pub(crate) fn submit(&self, command: SmallBytes, version: u32) -> Result<Pending<'_>, Error> {
+        (self.announce)(version)?;
         let began = self.leaders.now();
-        let reply = (self.announce)(version).map(|()| self.batcher.submit(Some(command)));
-        async move { reply?.await.map_err(|error| self.leaders.explain(began, error.into())) }
+        Ok(Pending::Local { leaders: &self.leaders, began, reply: self.batcher.submit(Some(command)) })
+    }
+}
+
+/// The reply to a call. Nested `async` blocks would each hold a copy of the command.
+pub(crate) enum Pending<'a> {
+    Local { leaders: &'a LeaderHistory, began: u64, reply: Submitted },
+    Other(Pin<Box<dyn Future<Output = Result<Bytes, Error>> + Send + 'a>>),
+}
+
+impl Future for Pending<'_> {
+    type Output = Result<Bytes, Error>;
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match &mut *self {
+            Self::Local { leaders, began, reply } => {
+                Pin::new(reply).poll(cx).map_err(|error| leaders.explain(*began, error.into()))
+            }
+            Self::Other(reply) => reply.as_mut().poll(cx),
+        }
     }
 }

@@ -47,8 +47,8 @@ use crate::{
         ledger::{self, Ledger, Salt},
     },
     state_machine::{
-        Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance, QueryError,
-        SnapshotSource, StateMachine, interpreter::Interpreter, replies::Replies,
+        ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
+        QueryError, SnapshotSource, StateMachine, interpreter::Interpreter, replies::Replies,
     },
     support::{splitmix::mix, unwind::lock},
     typed::{
@@ -79,7 +79,7 @@ pub struct Machine<S> {
 
 /// Sees the machine after each query, and after each run with its replies.
 #[cfg(feature = "testing")]
-type Observer = dyn Fn(&dyn StateMachine, Option<(&[crate::ApplyCommand], &[Bytes])>) + Send;
+type Observer = dyn Fn(&dyn StateMachine, Option<(&[ApplyCommand], &[Bytes])>) + Send;
 
 impl<S: TypedStateMachine> Machine<S> {
     /// A service in memory with this initial state, which must be the same on every node.
@@ -148,8 +148,10 @@ impl<S: Service> Machine<S> {
         for logged in commands {
             let entry = Entry::parse(&logged.payload);
             let before_ms = run.state.time_ms;
-            let stamp =
-                run.state.advance(logged, &entry, S::VERSION).or_else(|error| logged.track(|| Err(error)))?;
+            let seed = match run.state.advance(logged, &entry, S::VERSION) {
+                Ok(seed) => seed,
+                Err(error) => return logged.track(|| Err(error)),
+            };
             let time_ms = run.state.time_ms;
             if let Entry::Raise { is_correction: true, .. } = entry {
                 self.keys.postpone(time_ms - before_ms);
@@ -161,26 +163,35 @@ impl<S: Service> Machine<S> {
             {
                 run.timer = Some((run.calls.len(), expected));
             }
-            let mut call = Call { logged, payload, keeps_reply: false, stamp };
-            if let Some(keyed) = Keyed::parse(payload) {
-                run.keyed.push((run.calls.len(), self.admit_key(&mut call, &keyed, time_ms)));
-            }
-            run.calls.push(call);
+            let (payload, keeps_reply) = Keyed::parse(payload)
+                .map_or((payload, false), |keyed| self.admit_key(&mut run, logged, &keyed));
+            run.calls.push(Call {
+                logged,
+                payload,
+                keeps_reply,
+                stamp: seed.map(|seed| run.state.stamp_with(seed)),
+            });
         }
         Ok(run)
     }
 
-    /// Removes the key from the call. Unless the key is new, the call is cancelled.
-    fn admit_key<'a>(&mut self, call: &mut Call<'a>, keyed: &Keyed<'a>, time_ms: u64) -> Admission {
-        let origin = (call.logged.slot, call.logged.id);
+    /// Returns the command without its key, and whether the key is new. If not, the call is cancelled.
+    #[inline(never)]
+    fn admit_key<'a>(
+        &mut self,
+        run: &mut Run<'a>,
+        logged: &ApplyCommand,
+        keyed: &Keyed<'a>,
+    ) -> (&'a [u8], bool) {
+        let has_unstable_order = fingerprint::has_unstable_order::<S::Command>;
         let admission =
-            self.keys.admit(keyed, origin, time_ms, fingerprint::has_unstable_order::<S::Command>);
+            self.keys.admit(keyed, (logged.slot, logged.id), run.state.time_ms, has_unstable_order);
         if let Admission::Refused(Refusal::Full) = admission {
             self.published.refused_keys.fetch_add(1, Relaxed);
         }
-        call.keeps_reply = matches!(admission, Admission::First(_));
-        call.payload = if call.keeps_reply { keyed.command } else { &[] };
-        admission
+        let is_new = matches!(admission, Admission::First(_));
+        run.keyed.push((run.calls.len(), admission));
+        (if is_new { keyed.command } else { &[] }, is_new)
     }
 
     /// Returns how many of the last calls have a reply. A database has executed the others before a restart.

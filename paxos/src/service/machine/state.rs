@@ -68,20 +68,20 @@ struct Extension {
 }
 
 impl State {
-    /// Applies an entry in a program of version `own`, and returns the command's context.
+    /// Applies an entry in a program of version `own`, and returns the command's seed, unless it has no context.
     #[inline]
     pub(crate) fn advance(
         &mut self,
         command: &ApplyCommand,
         entry: &Entry<'_>,
         own: u32,
-    ) -> Result<Option<Stamp>, MachineError> {
+    ) -> Result<Option<u64>, MachineError> {
         let (time_ms, seed) = match entry.body().and_then(|body| body.stamp) {
             Some(stamp) if self.version > 0 && command.ballot == self.continuity.serving => stamp,
             stamp => return self.advance_slowly(command, entry, stamp, own),
         };
         self.tick(time_ms);
-        Ok(Some(Stamp { seed, ..self.stamp(0) }))
+        Ok(Some(seed))
     }
 
     /// For an entry that may end an outage, or has no stamp.
@@ -92,7 +92,7 @@ impl State {
         entry: &Entry<'_>,
         stamp: Option<(u64, u64)>,
         own: u32,
-    ) -> Result<Option<Stamp>, MachineError> {
+    ) -> Result<Option<u64>, MachineError> {
         let mut outage = (command.ballot != self.continuity.serving).then_some(Uptime::UNKNOWN);
         let before = *self;
         let (time_ms, seed) = match (entry, stamp) {
@@ -125,7 +125,7 @@ impl State {
         if let Some(uptime) = outage.filter(|_| !planted::is(Bug::OutageGoesUnnoticed)) {
             self.end_outage(uptime, &before);
         }
-        Ok(Some(Stamp { seed, ..self.stamp(0) }))
+        Ok(Some(seed))
     }
 
     #[inline]
@@ -163,6 +163,12 @@ impl State {
         self.time_ms -= by;
         self.continuity.since_ms = self.continuity.since_ms.min(self.time_ms);
         self.continuity.downtime_ms = self.continuity.downtime_ms.saturating_sub(by);
+    }
+
+    /// The context of the latest command.
+    #[inline]
+    pub(crate) fn stamp_with(&self, seed: u64) -> Stamp {
+        Stamp { seed, ..self.stamp(0) }
     }
 
     /// The context at `clock_ms`, or at the latest command if that is later.

@@ -98,7 +98,7 @@ impl Local {
 #[async_trait]
 impl Endpoint for Local {
     async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
-        self.session.call(SmallBytes::Shared(command), u32::MAX).await
+        self.session.submit(SmallBytes::Shared(command), u32::MAX)?.await
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {

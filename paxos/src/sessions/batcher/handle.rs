@@ -1,6 +1,11 @@
 //! The callers' side of a batcher.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::{sync::oneshot, time::Instant};
@@ -40,7 +45,7 @@ impl Batcher {
     }
 
     /// Like [`SessionClient::call`](crate::sessions::SessionClient::call), but submits the command before it returns.
-    pub fn call(&self, command: Bytes) -> impl Future<Output = Result<Bytes, SessionError>> + use<> {
+    pub fn call(&self, command: Bytes) -> Submitted {
         self.submit(Some(SmallBytes::Shared(command)))
     }
 
@@ -50,14 +55,25 @@ impl Batcher {
     }
 
     /// `None` ends the session.
-    pub(crate) fn submit(
-        &self,
-        command: Option<SmallBytes>,
-    ) -> impl Future<Output = Result<Bytes, SessionError>> + use<> {
+    #[inline]
+    pub(crate) fn submit(&self, command: Option<SmallBytes>) -> Submitted {
         let (reply, outcome) = oneshot::channel();
         let span =
             tracing::span_enabled!(target: "paxos::command", Level::DEBUG).then(|| Span::current().into());
         self.0.0.push(Call { command, began: Instant::now(), span, reply });
-        async { outcome.await.unwrap_or(Err(SessionError::Unknown)) }
+        Submitted(outcome)
+    }
+}
+
+/// The result of a call. Unlike an `async` block it is one word, which keeps the futures of all callers small.
+#[derive(Debug)]
+pub struct Submitted(oneshot::Receiver<Result<Bytes, SessionError>>);
+
+impl Future for Submitted {
+    type Output = Result<Bytes, SessionError>;
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(cx).map(|outcome| outcome.unwrap_or(Err(SessionError::Unknown)))
     }
 }

@@ -30,7 +30,7 @@ mod tests;
 
 pub use self::{
     error::SessionError,
-    handle::Batcher,
+    handle::{Batcher, Submitted},
     link::{Link, Outcomes},
     options::ClientOptions,
 };

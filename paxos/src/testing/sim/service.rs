@@ -96,10 +96,10 @@ impl Auditor for InContext {
     }
 
     fn applied_entry(&mut self, entry: &ApplyCommand, reply: &Bytes) -> Result<(), String> {
-        let stamp = self
+        let seed = self
             .1
             .advance(entry, &Entry::parse(&entry.payload), u32::MAX)
             .map_err(|error| error.to_string())?;
-        context::with_stamp(stamp, || self.applied(&entry.payload, reply))
+        context::with_stamp(seed.map(|seed| self.1.stamp_with(seed)), || self.applied(&entry.payload, reply))
     }
 }
