@@ -3,7 +3,7 @@
 
 use std::{io, path::Path, time::Duration};
 
-use paxos::service::{Machine, Origin, Replica};
+use paxos::service::{Origin, Replica};
 use paxos::{Change, ClusterId, FileSnapshots, Group, GroupId, Node, NodeId, storage::Owner};
 use paxos_backends::Wal;
 use paxos_backends::sql::{self, Database, Error, Options, Outcome, SqlService, Transaction, sqlx};

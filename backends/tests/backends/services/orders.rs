@@ -19,7 +19,6 @@ use bytes::Bytes;
 use paxos::{
     ClusterId, FileSnapshots, GroupId, MachineError, Node, NodeId, Persistent, ProposeError, Provenance,
     Read, Slot, SnapshotSource,
-    service::Machine,
     sessions::SessionError,
     storage::Owner,
     testing::linearizability::{Model, Operation, check},

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use paxos::{
     ClusterId, GroupId, Member, Membership, Node, NodeId, StateMachine,
     node::{Condition, PoisonState},
-    service::{Machine, Origin, Replica},
+    service::{Origin, Replica},
     storage::Owner,
 };
 use paxos_backends::{

@@ -9,7 +9,7 @@ use std::{
 use anyhow::Context as _;
 use axum::http::Method;
 use clap::Subcommand;
-use paxos::{GroupId, service::Machine};
+use paxos::GroupId;
 use paxos_backends::sql::{self, Options, SqlService};
 
 use crate::{
