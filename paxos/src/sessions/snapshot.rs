@@ -4,7 +4,8 @@
 //! snapshot = "PSES" version u8, length u64, tables, the inner machine's snapshot
 //! tables   = limits, clock, pace, last id, hash, count x session                (numbers are varints)
 //! session  = id ttl used pace acked next, count x (sequence executed above next),
-//!            count x (sequence age length reply)
+//!            count x (sequence age (length reply | skipped))
+//! skipped  = the length 0 in ten bytes, which releases before 0.3.0 read as an empty reply
 //! ```
 //!
 //! Sessions are ordered from least to most recently used, and sequence numbers ascend. A snapshot that
@@ -34,6 +35,7 @@ use crate::{
 
 const MAGIC: [u8; 4] = *b"PSES";
 const VERSION: u8 = 2;
+const SKIPPED: &[u8] = b"\x80\x80\x80\x80\x80\x80\x80\x80\x80\x00";
 /// Session ids in a valid snapshot are below this.
 const MAX_ID: u64 = 1 << 62;
 
@@ -101,12 +103,14 @@ impl Frozen {
             let cached = &self.replies.get(index).unwrap_or(&none).cached;
             varint::put(&mut bytes, cached.len() as u64);
             for CachedReply { sequence, age, reply } in cached {
-                // Strip the `Answer::REPLY` tag.
-                let reply = reply.get(1..).unwrap_or_default();
-                for number in [*sequence, *age, reply.len() as u64] {
-                    varint::put(&mut bytes, number);
+                varint::put(&mut bytes, *sequence);
+                varint::put(&mut bytes, *age);
+                if let Some(reply) = reply.strip_prefix(&[Answer::REPLY]) {
+                    varint::put(&mut bytes, reply.len() as u64);
+                    bytes.extend_from_slice(reply);
+                } else {
+                    bytes.extend_from_slice(SKIPPED);
                 }
-                bytes.extend_from_slice(reply);
             }
         }
         bytes
@@ -253,9 +257,14 @@ fn read_replies(from: &mut &[u8]) -> Result<Vec<CachedReply>, MachineError> {
     let cached = |from: &mut &[u8]| {
         let sequence = number(from)?;
         let age = number(from)?;
-        let length = size(from)?;
-        let reply = from.split_off(..length).ok_or_else(cut)?;
-        Ok(CachedReply { sequence, age, reply: SmallBytes::Shared(Answer::wrap(reply)) })
+        let answer = if let Some(rest) = from.strip_prefix(SKIPPED) {
+            *from = rest;
+            Answer::SKIPPED.into()
+        } else {
+            let length = size(from)?;
+            Answer::wrap(from.split_off(..length).ok_or_else(cut)?)
+        };
+        Ok(CachedReply { sequence, age, reply: SmallBytes::Shared(answer) })
     };
     ascending(from, cached, |cached| cached.sequence)
 }

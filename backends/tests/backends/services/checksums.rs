@@ -2,8 +2,7 @@
 
 use std::{fs, io, os::unix::fs::FileExt, path::Path};
 
-use paxos::internal::service::MachineExt as _;
-use paxos::{Slot, StateMachine};
+use paxos::{Slot, StateMachine, internal::service::MachineExt as _};
 use paxos_backends::sql::{
     self, Options,
     sqlx::{Connection, SqliteConnection},

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use paxos::internal::service::MachineExt as _;
-use paxos::{Slot, typed::decode_reply};
+use paxos::{Slot, internal::service::MachineExt as _, typed::decode_reply};
 use paxos_backends::sql::{self, Error, Options, Outcome};
 
 use super::sql::{ENDLESS, Replica, Shell, Step, TABLE, command, insert, migration, run, sqlite};

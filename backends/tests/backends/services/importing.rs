@@ -6,9 +6,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::internal::service::MachineExt as _;
 use paxos::{
     ApplyCommand, Ballot, Chosen, ProposalId, Slot, StateMachine,
+    internal::service::MachineExt as _,
     typed::{Dispatcher, decode_reply, encode_query},
 };
 use paxos_backends::sql::{

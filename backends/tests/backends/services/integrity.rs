@@ -3,8 +3,7 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use bytes::Bytes;
-use paxos::internal::service::MachineExt as _;
-use paxos::{Slot, StateMachine};
+use paxos::{Slot, StateMachine, internal::service::MachineExt as _};
 use paxos_backends::sql::{self, Fingerprint, Options};
 
 use super::{

@@ -187,13 +187,16 @@ fn the_log_of_a_service_without_sessions_is_not_silently_dropped() {
 }
 
 #[test]
-fn the_retry_of_a_skipped_command_is_not_executed() {
+fn the_retry_of_a_skipped_command_is_refused_also_after_a_snapshot() {
     let mut machine = machine::<1>();
     let call = first_call(&mut machine);
     apply(&mut machine, &[raise(1)]).unwrap();
     let skipped = vec![command(Slot(3), 0, &stamp(1, 1, &call))];
     scope::with_skipped(skipped, || apply(&mut machine, &[])).unwrap();
-    assert!(Answer::is_skipped(&apply(&mut machine, &[stamp(2, 2, &call)]).unwrap()[0]));
+    for _ in 0..2 {
+        assert!(Answer::is_skipped(&apply(&mut machine, &[stamp(2, 2, &call)]).unwrap()[0]));
+        machine.restore(machine.applied(), &mut &snapshot(&machine)[..]).unwrap();
+    }
     assert_eq!(diary(&machine), []);
 }
 

@@ -212,9 +212,19 @@ impl<'a> Replica<'a> {
     }
 }
 
+/// Release 0.2.6 writes an empty reply where a snapshot now marks a skipped call.
 fn written(source: Box<dyn SnapshotSource>) -> Vec<u8> {
+    const SKIPPED: &[u8] = b"\x80\x80\x80\x80\x80\x80\x80\x80\x80\x00";
     let mut bytes = Vec::new();
     source.write_to(&mut bytes).unwrap();
+    let find = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).position(|window| window == part);
+    let tables = find(&bytes, b"PSES").unwrap() + 13;
+    let mut length =
+        usize::try_from(u64::from_le_bytes(bytes[tables - 8..tables].try_into().unwrap())).unwrap();
+    while let Some(at) = find(&bytes[tables..tables + length], SKIPPED) {
+        length -= bytes.drain(tables + at..tables + at + SKIPPED.len() - 1).len();
+    }
+    bytes[tables - 8..tables].copy_from_slice(&(length as u64).to_le_bytes());
     bytes
 }
 
