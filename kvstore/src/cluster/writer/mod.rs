@@ -9,8 +9,9 @@
 //! One session serves any number of clients, because sequence numbers only identify duplicates and impose no
 //! order. A batch belongs to one client, and is always proposed and retried in order.
 //!
-//! The client in [`paxos::sessions`] is not used because it copies every command to prepend the session
-//! header. A [`Proposal`] reserves space for it.
+//! The batcher of [`paxos::sessions`] is not used. It copies every command to prepend the session header, for which a
+//! [`Proposal`] reserves space. It would also add a task and a channel to each write, order the writes of unrelated
+//! clients, and end a write at its deadline while the group is only slow.
 
 mod outcome;
 mod proposal;
