@@ -158,7 +158,7 @@ impl Ledger {
                 Step::Bare => answers.push(new.next().unwrap_or_default()),
                 Step::Answer(ref answer) => answers.push(answer.encode()),
                 Step::Skip { index, sequence, acked } => {
-                    self.cache.keep(index, sequence, acked, Answer::SKIPPED)
+                    self.cache.keep(index, sequence, acked, Answer::SKIPPED);
                 }
                 Step::Forget(index) => self.cache.forget(index),
             }
