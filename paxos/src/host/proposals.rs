@@ -2,7 +2,10 @@
 
 use std::{collections::VecDeque, ops::Range, vec::Vec};
 
-use crate::core::Token;
+use crate::{
+    core::Token,
+    planted::{self, Bug},
+};
 
 /// Sorted by token. Nearly every proposal ends when it is the first, so one that ends earlier only leaves a gap.
 pub(super) struct Proposals<C> {
@@ -95,6 +98,7 @@ impl<C> Proposals<C> {
         let position = (token.0 - tokens.start) as usize;
         has_ended.resize((tokens.end - tokens.start) as usize, false);
         *has_ended.get_mut(position)? = true;
+        let position = if planted::is(Bug::CommandsEndInOrder) { has_ended.len() - *open } else { position };
         *open -= 1;
         Some(Ended::Part(caller.as_mut()?, position))
     }

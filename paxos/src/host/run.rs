@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{any_machine::AnyMachine, poison::Guard};
 use crate::{
     core::{ChosenEntry, Token},
+    planted::{self, Bug},
     recovery::poison::{Cause, scope},
     state_machine::{ApplyCommand, Chosen, FaultKind, MachineError, StateMachine},
     support::unwind::caught,
@@ -94,7 +95,8 @@ impl Run {
     /// Removes the `skipped` commands, and returns the tokens of those that were proposed on this node.
     pub(super) fn skip(&mut self, skipped: Vec<ApplyCommand>) -> Vec<Token> {
         let mut tokens = Vec::new();
-        while let Some(at) = self.commands.iter().position(|command| skipped.contains(command)) {
+        let is_skipped = |command: &_| skipped.contains(command) || planted::is(Bug::SkipDropsNeighbors);
+        while let Some(at) = self.commands.iter().position(is_skipped) {
             self.commands.remove(at);
             tokens.extend(self.tokens.remove(at));
         }

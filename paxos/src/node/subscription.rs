@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     core::batch,
+    planted::{self, Bug},
     recovery::poison::{Skip, scope::replay_run},
     replay::{self, ReplayError},
     snapshot::{Origins, SnapshotHeader},
@@ -191,7 +192,10 @@ impl Position {
                 payload: it.payload,
             }));
         }
-        let skipped = commands.extract_if(.., |command| skips.contains(&Skip::of(command))).collect();
+        let skipped: Vec<_> = commands.extract_if(.., |command| skips.contains(&Skip::of(command))).collect();
+        if planted::is(Bug::ArchiveOmitsNeighbors) && !skipped.is_empty() {
+            commands.clear();
+        }
         AppliedEntry { slot, commands, skipped }
     }
 }

@@ -117,7 +117,7 @@ impl Caller {
 }
 
 /// Drops `future` at one of its first awaits, or within two seconds.
-async fn interrupted<T>(future: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn interrupted<T>(future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut awaits = fastrand::u8(..6);
     let counted = poll_fn(|context| match future.as_mut().poll(context) {

@@ -50,11 +50,19 @@ pub(crate) struct Shape {
     pub(crate) has_witness: bool,
     /// `None` leaves it to chance.
     pub(crate) has_short_log: Option<bool>,
+    /// `None` keeps the default.
+    pub(crate) max_command_bytes: Option<usize>,
 }
 
 impl Shape {
     pub(crate) const fn of(seed: u64) -> Self {
-        Self { is_on_disk: seed & 1 > 0, is_sharded: seed & 2 > 0, has_witness: false, has_short_log: None }
+        Self {
+            is_on_disk: seed & 1 > 0,
+            is_sharded: seed & 2 > 0,
+            has_witness: false,
+            has_short_log: None,
+            max_command_bytes: None,
+        }
     }
 }
 
@@ -79,7 +87,7 @@ struct Process {
 
 impl Cluster {
     pub(crate) async fn start(shape: Shape, seed: u64) -> Arc<Self> {
-        let Shape { is_on_disk, is_sharded, has_witness, has_short_log } = shape;
+        let Shape { is_on_disk, is_sharded, has_witness, has_short_log, max_command_bytes } = shape;
         let nodes = 1..=3 + u64::from(is_sharded);
         let mut config = Config { storage_thread: false, ..Config::default() };
         if has_short_log.unwrap_or_else(fastrand::bool) {
@@ -90,6 +98,9 @@ impl Cluster {
         }
         if fastrand::bool() {
             config.replica.max_pending_commands = 200;
+        }
+        if let Some(bytes) = max_command_bytes {
+            config.replica.max_command_bytes = bytes;
         }
         let cluster = Arc::new(Self {
             is_on_disk,

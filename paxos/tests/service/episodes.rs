@@ -14,6 +14,7 @@ use tokio::{
 
 use crate::{
     MILLISECOND, SECOND,
+    batches::Batches,
     clients::Caller,
     cluster::{Cluster, eventually, true_time_ms},
     divergence::Divergence,
@@ -29,6 +30,7 @@ pub(crate) enum Episode {
     Faults,
     Upgrade,
     InvalidCalls,
+    Batches(Batches),
     /// By this factor.
     Overload(u32),
     CutOff,
@@ -80,6 +82,7 @@ impl Episode {
             Self::Faults => faults(cluster, shard).await,
             Self::Upgrade => upgrade(cluster, shard).await,
             Self::InvalidCalls => invalid_calls(cluster, shard).await,
+            Self::Batches(kind) => kind.run(cluster, shard).await,
             Self::Overload(factor) => overload(cluster, shard, factor).await,
             Self::CutOff => cut_off(cluster, shard).await,
             Self::Crowd => crowd(cluster, shard).await,

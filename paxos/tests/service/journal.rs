@@ -15,6 +15,8 @@ pub(crate) const TTL: Duration = Duration::from_secs(6);
 /// The release that is like release 2, except for an `Append` with a text of the length [`TRIGGERS_BUG`].
 pub(crate) const FAULTY: u32 = 3;
 pub(crate) const TRIGGERS_BUG: usize = 78;
+/// An `Append` with a text of this length panics in every release.
+pub(crate) const POISONOUS: usize = 79;
 /// A ring that starts with this cannot be read back.
 const CORRUPT: u64 = 1 << 62;
 
@@ -109,6 +111,7 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
     }
 
     fn apply(&mut self, command: Command) -> u64 {
+        assert!(!matches!(&command, Command::Append(_, text) if text.len() == POISONOUS), "a poison command");
         let now = service::now();
         if !self.is_due(&command) || Self::version_of(&command) > service::version() {
             oracle::violation(format!("{command:?} is executed although it is not due"));

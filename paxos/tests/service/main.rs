@@ -9,11 +9,13 @@
 //! | `oracle` | what the replicas have executed, and what the calls have returned |
 //! | `right_state` | which replicas have the right state |
 //! | `faults`, `divergence`, `disputes`, `interruptions`, `episodes` | the faults, each with the promise that must hold under it |
+//! | `batches` | what each call keeps in a batch of many |
 //!
 //! A seed chooses the kind of state, sharding and the settings. It gives the same run each time under `.ci/test`, which can
 //! seed tokio. `PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_episodes` searches further seeds, and a failure
 //! then shows the nodes' logs.
 
+mod batches;
 mod clients;
 mod cluster;
 mod disputes;
@@ -33,6 +35,7 @@ use paxos_testkit::search;
 use tokio::time::timeout;
 
 use self::{
+    batches::{Batches, MAX_COMMAND_BYTES},
     cluster::{Cluster, Shape},
     divergence::Divergence,
     episodes::{DuringStep, Episode},
@@ -127,6 +130,53 @@ fn the_calls_of_a_handle_are_applied_in_order() {
 #[ignore = "slow"]
 fn no_call_fails_or_waits_because_of_another() {
     search_with(&[Episode::InvalidCalls]);
+}
+
+/// With a low limit for the size of a command.
+fn search_mixed(kind: Batches) {
+    for seed in search::seeds(0..4) {
+        let shape = Shape { max_command_bytes: Some(MAX_COMMAND_BYTES), ..Shape::of(seed) };
+        run_in(shape, seed, vec![Episode::Batches(kind)]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_call_of_a_batch_has_its_own_outcome() {
+    search_mixed(Batches::Mixed);
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_call_of_a_batch_is_executed_once_through_failovers() {
+    search_mixed(Batches::Failovers);
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_call_of_a_batch_has_its_own_place_in_the_feed() {
+    search_mixed(Batches::Feed);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_skip_keeps_the_rest_of_a_batch_in_the_state_and_in_the_archive() {
+    for seed in search::seeds(0..4) {
+        let shape = Shape { has_short_log: Some(false), ..Shape::of(seed) };
+        run_in(shape, seed, vec![Episode::Batches(Batches::Poisonous)]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn small_calls_do_not_wait_for_a_large_one_behind_them() {
+    search_with(&[Episode::Batches(Batches::Large)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_call_waits_for_a_batch_to_fill() {
+    search_with(&[Episode::Batches(Batches::Unfilled)]);
 }
 
 #[test]

@@ -16,11 +16,17 @@ use paxos::{
     internal::Interpreter,
     typed::{self, Dispatcher, Service, Typed, TypedStateMachine},
 };
+use tokio::task;
 
-use crate::journal::{Command, Journal, Query};
+use crate::{
+    journal::{Command, Journal, Query},
+    oracle,
+};
 
 /// The effect of an `Append` with a text of this length depends on the version of the interpreter.
 pub(crate) const DEPENDS_ON_VERSION: usize = 77;
+/// An `Append` with a text of this length is declared slow.
+pub(crate) const SLOW: usize = 80;
 
 thread_local! {
     /// Whether only a scan of the contents shows the order of the ring, in the run on this thread.
@@ -62,6 +68,8 @@ pub(crate) struct OnDisk<const RELEASE: u32> {
     interpreter: Interpreter,
     version: u32,
     database: Arc<Mutex<Database>>,
+    /// The task that has applied the last run. The event loop stays the same one, and each job is a new one.
+    last_task: Option<task::Id>,
 }
 
 impl<const RELEASE: u32> OnDisk<RELEASE> {
@@ -69,7 +77,7 @@ impl<const RELEASE: u32> OnDisk<RELEASE> {
         let stored = database.lock().unwrap().state.clone();
         let mut interpreter = Interpreter::new("interpreter", version, fastrand::u64(..));
         interpreter.declare(0);
-        let mut this = Self { journal: Journal::new(shard), interpreter, version, database };
+        let mut this = Self { journal: Journal::new(shard), interpreter, version, database, last_task: None };
         if !stored.is_empty() {
             this.load(&mut &*stored).unwrap();
         }
@@ -137,7 +145,11 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        let is_in_event_loop = self.last_task.replace(task::id()) == Some(task::id());
         for command in chosen.commands {
+            if is_in_event_loop && self.may_be_slow(&command.payload) {
+                oracle::violation("a slow command blocks the event loop".into());
+            }
             if Interpreter::is_command(&command.payload) {
                 self.interpreter.apply(command, self.digest().unwrap());
                 replies.push(Bytes::new());
@@ -148,6 +160,11 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
         }
         self.commit(chosen.upto);
         Ok(())
+    }
+
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        command.ends_with(&[b'x'; SLOW])
+            && matches!(typed::decode_command(command), Ok(Command::Append(_, text)) if text.len() == SLOW)
     }
 
     fn query(&self, query: Bytes) -> Bytes {

@@ -21,6 +21,7 @@ struct Oracle {
     /// Each executed call's index in its log.
     calls: BTreeMap<CallId, u64>,
     outcomes: Vec<(CallId, Result<u64, Error>)>,
+    unordered_ids: u32,
     violation: Option<String>,
 }
 
@@ -77,6 +78,18 @@ pub(crate) fn executed(shard: u32, index: u64, command: &Command) {
 
 pub(crate) fn answered(id: CallId, outcome: Result<u64, Error>) {
     ORACLE.with_borrow_mut(|oracle| oracle.outcomes.push((id, outcome)));
+}
+
+/// For a call that must be executed at most once, but in no particular order.
+pub(crate) fn unordered_id() -> CallId {
+    ORACLE.with_borrow_mut(|oracle| {
+        oracle.unordered_ids += 1;
+        (oracle.unordered_ids, 0)
+    })
+}
+
+pub(crate) fn index_of(id: CallId) -> Option<u64> {
+    ORACLE.with_borrow(|oracle| oracle.calls.get(&id).copied())
 }
 
 pub(crate) fn command(shard: u32, index: u64) -> Option<Command> {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::format::{self, Timer};
 use crate::{
     forward_state_machine,
+    planted::{self, Bug},
     state_machine::{Chosen, DigestSource, MachineError, QueryError, StateMachine, replies::Replies},
     typed::{Service, Typed, TypedStateMachine, call::Call, context},
     types::{ProposalId, Slot},
@@ -77,6 +78,8 @@ impl<S: Service + StateMachine> Executor for HandWritten<S> {
     }
 
     fn entry_may_be_slow(&self, entry: &[u8]) -> bool {
-        format::payload(entry).is_some_and(|payload| self.0.may_be_slow(payload))
+        let payload =
+            if planted::is(Bug::SlowCallGoesUnnoticed) { Some(entry) } else { format::payload(entry) };
+        payload.is_some_and(|payload| self.0.may_be_slow(payload))
     }
 }

@@ -41,6 +41,7 @@ use self::{
 };
 use crate::{
     forward_state_machine,
+    planted::{self, Bug},
     recovery::poison::scope,
     sessions::{
         Limits, Sessions,
@@ -241,6 +242,7 @@ impl<S: Service> Machine<S> {
             // The others are internal to the executor, like a migration, or were answered with an error and had no effect.
             if reply.is_some_and(is_executed) || decode_command::<S::Command>(payload).is_ok() {
                 let ProposalId { node, incarnation, sequence } = call.logged.id;
+                let sequence = if planted::is(Bug::BatchHasOneFeedPosition) { 0 } else { sequence };
                 let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
                 self.history.add((call.logged.slot, id), payload, reply, S::FEED_BYTES);
             }
@@ -255,6 +257,7 @@ impl<S: Service> Machine<S> {
             for (position, (call, reply)) in with_replies(&run.calls, &self.replies, new).enumerate() {
                 let executed =
                     || reply.map(Vec::from).or_else(|| self.executor.kept_reply(call).map(Vec::from));
+                let position = if planted::is(Bug::KeyTakesNeighborsReply) { position + 1 } else { position };
                 match keyed.next_if(|(next, _)| *next == position) {
                     Some((_, admission)) => revised.push(&self.keys.complete(admission, executed)),
                     None => revised.push(reply.unwrap_or_default()),

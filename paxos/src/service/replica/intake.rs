@@ -176,6 +176,7 @@ impl Link for Intake {
             let mut outcomes = outcomes.await;
             // The indexes ascend, so all earlier outcomes are in place.
             for (index, error) in errors {
+                let index = if planted::is(Bug::RefusalShiftsReplies) { outcomes.len() } else { index };
                 outcomes.insert(index, Err(error));
             }
             outcomes

@@ -321,6 +321,9 @@ impl Dispatcher {
         // Tokio runs this task right after the first caller. Others may be about to call, unless it has been alone.
         if waiting < max_calls && !(self.was_alone && self.flights.is_empty()) {
             yield_now().await;
+            if planted::is(Bug::BatchWaitsToFill) {
+                sleep_until(Instant::now() + Duration::from_millis(1)).await;
+            }
         }
         self.expire(Instant::now());
         let calls = self.take_batch(max_calls);
@@ -363,7 +366,7 @@ impl Dispatcher {
             // A batch is proposed in one span.
             let may_join = |first: &Call| {
                 batch.len() < max_calls
-                    && bytes <= max_bytes
+                    && (bytes <= max_bytes || planted::is(Bug::LargeCallJoinsBatch))
                     && call.began <= latest
                     && span_id(call) == span_id(first)
             };
@@ -373,7 +376,10 @@ impl Dispatcher {
 
     /// Handles the outcomes of the oldest batch.
     fn land(&mut self, link: &dyn Link, outcomes: Vec<Outcome>) {
-        let Some(flight) = self.flights.pop_front() else { return };
+        let Some(mut flight) = self.flights.pop_front() else { return };
+        if planted::is(Bug::DroppedCallShiftsReplies) {
+            flight.calls.retain(|call| !call.reply.is_closed());
+        }
         let now = Instant::now();
         let took = now - flight.attempt.began;
         self.bytes_in_flight -= flight.bytes;
