@@ -3,8 +3,8 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
-    /// A voter that has announced nothing counts as an old release with intact data.
-    SilentPeerHasCopy,
+    /// A peer that is alive counts as having intact data, whatever it answers.
+    LivePeerHasCopy,
     /// `/readyz` passes once the node knows a leader, even if its disk is not admitted.
     ReadyBeforeAdmission,
     /// A learner is promoted whether or not it has caught up.

@@ -241,7 +241,7 @@ fn find(bug: Bug, features: &[Feature], suitable: Filter, symptom: &str) {
 #[ignore = "slow"]
 fn a_repair_that_gives_up_the_last_copy_is_found() {
     let suitable = |plan: &Plan| plan.incidents == [Incident::DamagedValues] && plan.snapshot_entries < 40;
-    find(Bug::SilentPeerHasCopy, &[ValuesOnDisk], suitable, "gave up the last running copy");
+    find(Bug::LivePeerHasCopy, &[ValuesOnDisk], suitable, "gave up the last running copy");
 }
 
 #[test]

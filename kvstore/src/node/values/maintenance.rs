@@ -2,7 +2,6 @@
 
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
-use kvstore_engine::ClusterVersion;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -154,9 +153,7 @@ impl Maintenance {
         let mut is_logged = false;
         let Cluster { copies, calls, peers, .. } = &*self.cluster;
         while !copies.withdraw(&self.cluster.residents(), calls).await {
-            if planted::is(Bug::SilentPeerHasCopy)
-                && !peers.announcing(|peer| peer.version < ClusterVersion::V4).is_empty()
-            {
+            if planted::is(Bug::LivePeerHasCopy) && peers.announcing(|_| true).len() > 1 {
                 break;
             }
             if !std::mem::replace(&mut is_logged, true) {

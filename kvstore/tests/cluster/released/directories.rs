@@ -138,6 +138,8 @@ fn open(folder: &Path, flags: &str) -> Vec<String> {
         let mut client = client.get_connection().map_err(|error| error.to_string())?;
         let status: String = cmd("KV.STATUS").query(&mut client).map_err(|error| error.to_string())?;
         let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        // It is refused until the node has loaded its users.
+        cmd("SELECT").arg(0).exec(&mut client).map_err(|error| error.to_string())?;
         let is_upgraded = status["level"] == ClusterVersion::NEWEST.0 && status["identity"].is_string();
         if is_upgraded && status["ready"] == true { Ok(client) } else { Err(status.to_string()) }
     });
