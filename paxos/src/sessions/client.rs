@@ -128,4 +128,9 @@ impl<P: Proposer> Link for Rotation<P> {
     fn keeps_order(&self) -> bool {
         false
     }
+
+    /// The backlog may be a single `call_all`.
+    fn sheds_overload(&self) -> bool {
+        false
+    }
 }

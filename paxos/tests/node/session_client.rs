@@ -211,6 +211,20 @@ async fn attempts_last_longer_for_large_commands_and_after_timeouts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_batch_is_not_refused_for_being_slow_at_first() {
+    let log = Log::new(Limits::default());
+    let start = tokio::time::Instant::now();
+    let node = move |commands, timeout| {
+        let delay = if start.elapsed() < Duration::from_secs(4) { 600 } else { 1 };
+        let node = SlowNode(FakeNode(log.clone(), 1), Duration::from_millis(delay));
+        async move { node.propose_all(commands, timeout).await }
+    };
+    let results =
+        SessionClient::new([node], ClientOptions::default()).call_all(vec!["a".into(); 6_000]).await;
+    assert!(results.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_command_whose_session_may_not_have_opened_is_definitely_not_executed() {
     let log = Log::new(Limits::default());
     (1..=2).for_each(|node| log.behaviors(node, [Behavior::NeverAnswer; 10]));

@@ -137,7 +137,7 @@ impl Dispatcher {
     where
         F: Future<Output = Result<Arc<dyn Link>, ProposeError>>,
     {
-        while !self.unsettled.is_empty() || self.queue.wait().await {
+        while !self.unsettled.is_empty() || self.wait().await {
             let now = Instant::now();
             self.expire(now);
             let first =
@@ -158,6 +158,15 @@ impl Dispatcher {
                 back_off(count - 2, error, deadline.max(Instant::now() + Duration::from_millis(1))).await;
             }
         }
+    }
+
+    /// Waits for a call, and returns false once the queue is closed. An overload whose last calls have failed ends here.
+    async fn wait(&mut self) -> bool {
+        let idle = self.options.deadline / 10;
+        if self.pace.is_overloaded() && timeout_at(Instant::now() + idle, self.queue.wait()).await.is_err() {
+            self.caught_up();
+        }
+        self.queue.wait().await
     }
 
     fn fail(&mut self, error: ProposeError) {
@@ -394,7 +403,9 @@ impl Dispatcher {
         if answered > 0 {
             let limit = self.pace.queue_limit();
             self.pace.on_latency(answered, flight.bytes_ahead + answered, took);
-            self.pace.on_answer(now, answered);
+            if link.sheds_overload() {
+                self.pace.on_answer(now, answered);
+            }
             if self.pace.queue_limit() != limit {
                 self.queue.set_limit(self.pace.queue_limit());
             }

@@ -20,4 +20,9 @@ pub trait Link: Send + Sync + 'static {
     /// Whether the node proposes in the order of submission, and takes cancellations. Otherwise commands are retried as they
     /// are, in any order.
     fn keeps_order(&self) -> bool;
+
+    /// Whether a backlog that lasts makes the batcher refuse calls early. Otherwise they wait until their deadline.
+    fn sheds_overload(&self) -> bool {
+        true
+    }
 }

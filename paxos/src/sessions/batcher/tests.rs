@@ -168,6 +168,20 @@ async fn each_call_keeps_its_own_deadline_in_the_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_overload_that_has_ended_in_failures_does_not_limit_a_later_burst() {
+    let (batcher, node) = start(1, &[Fate::Answered]);
+    let _calls: Vec<_> = (0..2_000).map(|number| timed(&batcher, number)).collect();
+    sleep(Duration::from_secs(3)).await;
+    node.lock().unwrap().fates = vec![Fate::Refused];
+    sleep(Duration::from_secs(10)).await;
+    node.lock().unwrap().fates = vec![Fate::Answered];
+    let calls: Vec<_> = (0..500).map(|number| timed(&batcher, number)).collect();
+    for (number, call) in (0..).zip(calls) {
+        assert_eq!(call.await.unwrap().0, Ok(number));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_abandoned_call_is_not_retried_and_frees_the_window() {
     let (batcher, node) = start(1, &[Fate::Lost]);
     let call = timed(&batcher, 1);
