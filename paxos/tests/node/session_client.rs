@@ -296,9 +296,11 @@ async fn a_new_session_retries_only_commands_that_definitely_did_not_execute() {
     assert_eq!(client.call("b").await.unwrap(), "2");
 
     log.behaviors(1, [Behavior::LoseReply]);
+    log.behaviors(2, [Behavior::Refuse]);
     let closer = log.clone();
     let (called, ()) = tokio::join!(client.call("c"), async {
-        tokio::task::yield_now().await;
+        // The client backs off for longer after the second failure.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         closer.close_behind_the_clients_back();
     });
     assert_eq!(called, Err(SessionError::Unknown), "the command may have executed in the closed session");

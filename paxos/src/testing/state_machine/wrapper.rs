@@ -95,7 +95,7 @@ pub fn check_wrapper<W: StateMachine>(
         return Ok(());
     }
     Err(format!(
-        "the wrapper loses the inner machine's {}; see paxos::forward_state_machine!",
+        "the wrapper loses the inner machine's {}; see paxos::forward_state_machine! and MachineError::context",
         lost.join(", ")
     ))
 }
@@ -303,7 +303,9 @@ mod tests {
     use crate::{forward_state_machine, sessions::Sessions};
 
     fn loses(methods: &str) -> Result<(), String> {
-        Err(format!("the wrapper loses the inner machine's {methods}; see paxos::forward_state_machine!"))
+        Err(format!(
+            "the wrapper loses the inner machine's {methods}; see paxos::forward_state_machine! and MachineError::context"
+        ))
     }
 
     /// Checks a wrapper that forwards all but the listed methods, and implements `$own`.

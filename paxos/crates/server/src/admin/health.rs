@@ -58,29 +58,11 @@ impl Verdict {
             );
             return Self { health: Health::Warning, text };
         }
-        let groups = replicas_by_group(reports);
-        let voters: Vec<_> = groups.values().filter_map(|replicas| Voters::of(reports, replicas)).collect();
-        // The cluster tolerates no more failures than any of its groups.
-        let spare = voters.iter().map(Voters::spare).min().unwrap_or_default();
-        let assessed =
-            voters.iter().map(|group| (group.assess(program, spare, refusing), Reverse(group.spare())));
-        let worst = assessed.max_by_key(|((health, _), spare)| (*health, *spare)).map(|(worst, _)| worst);
-        if let Some(text) = groups.values().find_map(|replicas| lost_majority(program, reports, replicas)) {
-            return Self { health: Health::Down, text };
-        }
         let first = |kind| {
             reports
                 .iter()
                 .find_map(|it| Some((it.node_id, sentences::write(program, it.alarms_of(kind).next()?))))
         };
-        let most_severe = [Severity::Critical, Severity::Warning].into_iter().find_map(|severity| {
-            reports
-                .iter()
-                .find_map(|it| Some((it.node_id, sentences::write(program, it.first_of(severity)?))))
-        });
-        let any = most_severe
-            .or_else(|| reports.iter().find_map(|it| Some((it.node_id, it.alarms.first()?.clone()))));
-        let poison = first(AlarmKind::PoisonCommand);
         let link_fault = [
             AlarmKind::CertificateRejected,
             AlarmKind::HandshakeFails,
@@ -89,6 +71,24 @@ impl Verdict {
         ]
         .into_iter()
         .find_map(&first);
+        let groups = replicas_by_group(reports);
+        let voters: Vec<_> = groups.values().filter_map(|replicas| Voters::of(reports, replicas)).collect();
+        // The cluster tolerates no more failures than any of its groups.
+        let spare = voters.iter().map(Voters::spare).min().unwrap_or_default();
+        let assess = |group: &Voters<'_>| group.assess(program, spare, refusing, link_fault.is_some());
+        let assessed = voters.iter().map(|group| (assess(group), Reverse(group.spare())));
+        let worst = assessed.max_by_key(|((health, _), spare)| (*health, *spare)).map(|(worst, _)| worst);
+        if let Some(text) = groups.values().find_map(|replicas| lost_majority(program, reports, replicas)) {
+            return Self { health: Health::Down, text };
+        }
+        let most_severe = [Severity::Critical, Severity::Warning].into_iter().find_map(|severity| {
+            reports
+                .iter()
+                .find_map(|it| Some((it.node_id, sentences::write(program, it.first_of(severity)?))))
+        });
+        let any = most_severe
+            .or_else(|| reports.iter().find_map(|it| Some((it.node_id, it.alarms.first()?.clone()))));
+        let poison = first(AlarmKind::PoisonCommand);
         let lost = first(AlarmKind::NoMajority).map(|(_, sentence)| (Health::Down, sentence));
         let disputed = first(AlarmKind::StateDisputed).map(|(node, _)| {
             if groups.values().all(|replicas| !is_undecided(reports, replicas)) {
@@ -287,7 +287,13 @@ impl<'a> Voters<'a> {
     }
 
     /// `spare` is that of the whole cluster.
-    fn assess(&self, program: Program, spare: usize, refusing: &[u64]) -> (Health, String) {
+    fn assess(
+        &self,
+        program: Program,
+        spare: usize,
+        refusing: &[u64],
+        has_link_fault: bool,
+    ) -> (Health, String) {
         let Self { replicas, newest, all, down, unreachable, behind, unserved, .. } = self;
         let (all, needed, up) = (*all, all / 2 + 1, all - down.len());
         let status = format!("{up} of {all} voters {} up", if up == 1 { "is" } else { "are" });
@@ -301,6 +307,10 @@ impl<'a> Voters<'a> {
             (Health::Warning, "the nodes know no voters yet: they are joining a cluster".into())
         } else if up < needed && self.conditions.values().any(|it| it.forbids_restart()) {
             let advice = format!("stop no node before '{program} backup save FILE' has succeeded");
+            (Health::Down, format!("{status}, {needed} are needed: {}; {advice}", self.remedy("or")))
+        } else if up < needed && has_link_fault {
+            // They may be acknowledging writes, which a new cluster from a survivor would lose.
+            let advice = "they may also be running, but unable to connect";
             (Health::Down, format!("{status}, {needed} are needed: {}; {advice}", self.remedy("or")))
         } else if up < needed {
             let advice = format!(
@@ -470,6 +480,9 @@ mod tests {
         let mut all = three(None);
         let alarm = raise(&mut all[0], AlarmKind::PeerTooOld);
         assert!(check(&all[..1], Health::Down, "").ends_with(&format!("; on node 1, {alarm}")));
+        all[0].groups[0].members[1..].iter_mut().for_each(|member| member.alive = Some(false));
+        let text = check(&all[..1], Health::Down, "");
+        assert!(text.contains("may also be running") && !text.contains("bootstrap"), "{text}");
         assert!(CallFailure::if_too_old(all[1].clone()).is_ok());
         all[1].alarm_details = None;
         assert!(CallFailure::if_too_old(all.remove(1)).unwrap_err().to_string().contains("to 0.2.6 first"));
