@@ -10,7 +10,7 @@ const SHARED_BYTES: usize = 1 << 10;
 /// The rest of a larger allocation is not kept for the next run.
 const MAX_RETAINED_BYTES: usize = 16 << 10;
 
-/// The encoded replies to a run of commands. Each follows a [tag](Self::TAG), so that a slice of the buffer is the answer
+/// The encoded replies to a run of commands. Each follows a tag, so that a slice of the buffer is the answer
 /// of a session.
 #[derive(Clone, Debug)]
 pub struct Replies {
