@@ -28,7 +28,7 @@ jobs:
     timeout-minutes: ${{ inputs.full && 360 || 120 }}
     container:
       # .ci/helpers/tools needs root and Debian's packages. Debian 12 has Redis 7.0, the reference of the differential tests.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests leave killed processes to be reaped, and mount small disks.
       options: --init --privileged
     env:
@@ -44,7 +44,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           # Debian's version is too old for ioredis.
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

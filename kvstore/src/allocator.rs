@@ -1,26 +1,18 @@
 //! The global allocator, and a thread that returns free memory to the operating system. mimalloc suits the
 //! workload because most allocations are freed by another thread.
 
-#![allow(unsafe_code, reason = "the allocator's settings have no safe interface")]
-
 use std::{
-    ffi::{c_int, c_long},
+    ffi::c_long,
     thread,
     time::{Duration, Instant},
 };
+
+use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
 
 use crate::cgroup::{anonymous_bytes, memory_limit};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-unsafe extern "C" {
-    fn mi_option_set_default(option: c_int, value: c_long);
-    fn mi_collect(force: bool);
-}
-
-/// `mi_option_purge_delay`, in milliseconds.
-const PURGE_DELAY: c_int = 15;
 
 /// How often free memory is returned, unless the process is close to its cgroup's limit. Under load, most of it
 /// is reused sooner.
@@ -33,17 +25,17 @@ const PRESSURE_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// By default, mimalloc purges on whichever thread frees memory, so clients would stall after millions of
 /// keys expire. It also purges nothing while the process is idle, and can miss concurrent frees.
+#[allow(unsafe_code, reason = "the safe setter would override `MIMALLOC_PURGE_DELAY`")]
 pub(crate) fn return_memory() {
     let purge = || loop {
         wait_for_memory_pressure(PERIOD);
-        // SAFETY: `mi_collect` may be called at any time, from any thread.
-        unsafe { mi_collect(true) }
+        mimalloc::collect(true);
     };
     if thread::Builder::new().name("memory".into()).spawn(purge).is_ok() {
         // A delay this long ensures that our thread purges before mimalloc does so on its own.
         let delay = 60 * PERIOD.as_millis() as c_long;
         // SAFETY: this only stores a number, and ignores unknown options.
-        unsafe { mi_option_set_default(PURGE_DELAY, delay) }
+        unsafe { mi_option_set_default(mi_option_purge_delay, delay) }
     }
 }
 
@@ -71,10 +63,6 @@ mod tests {
 
     use super::*;
 
-    unsafe extern "C" {
-        fn mi_option_get(option: c_int) -> c_long;
-    }
-
     /// The resident set size, in pages.
     fn resident() -> usize {
         let statm = fs::read_to_string("/proc/self/statm").unwrap();
@@ -90,11 +78,8 @@ mod tests {
 
     #[test]
     fn an_idle_process_returns_free_memory() {
-        // SAFETY: this reads a number.
-        let delay = || unsafe { mi_option_get(PURGE_DELAY) };
-        assert_eq!(delay(), 1_000, "PURGE_DELAY must name the option with this default");
         return_memory();
-        assert_eq!(delay(), 60_000);
+        assert_eq!(mimalloc::option_get(mi_option_purge_delay), 60_000);
         let values: Vec<_> = (0..100_000).map(|_| vec![1_u8; 1_000]).collect();
         let before = resident();
         drop(values);

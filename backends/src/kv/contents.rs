@@ -17,7 +17,7 @@ impl Contents for Entries {
             let (hash, cbor) = record::parse(&key, &stored)?;
             let mut parts = key.splitn(2, |byte| *byte == 0);
             let [table, key] = [(); 2].map(|()| parts.next().unwrap_or_default());
-            let value = ciborium::from_reader(cbor).map(|value| text(&value)).unwrap_or_default();
+            let value = ciborium::from_reader(cbor).map_or_default(|value| text(&value));
             visit(
                 &format!("{}[{}]", table.escape_ascii(), key.escape_ascii()),
                 &format!("#{hash:016x} {value}"),

@@ -169,7 +169,7 @@ impl<S: SqlService> SqlMachine<S> {
     }
 
     fn state(&self) -> State {
-        self.writer.as_ref().map(Writer::state).unwrap_or_default()
+        self.writer.as_ref().map_or_default(Writer::state)
     }
 
     /// Runs one step on the write connection.
@@ -490,7 +490,7 @@ struct CurrentFiles {
 impl CurrentFiles {
     fn follow(&self, readers: &Readers) -> io::Result<()> {
         *lock(&self.needed) = Some(Needed::of(&readers.path)?);
-        *lock(&self.checksums) = lock(&readers.checksums).as_ref().map(Arc::downgrade).unwrap_or_default();
+        *lock(&self.checksums) = lock(&readers.checksums).as_ref().map_or_default(Arc::downgrade);
         Ok(())
     }
 

@@ -38,10 +38,12 @@ impl Counter {
         paxos::internal::directory::sync(directory)?;
         let bytes = std::fs::read(directory.join("commits"))?;
         let last = bytes
-            .chunks_exact(70)
+            .as_chunks::<70>()
+            .0
+            .iter()
             .take_while(|it| it[34] > 0 && it[..35] == it[35..])
             .last()
-            .unwrap_or(&[0; 35]);
+            .unwrap_or(&[0; 70]);
         Ok(Self {
             mistake,
             file,

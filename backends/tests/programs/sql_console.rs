@@ -115,7 +115,7 @@ async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fall
         ["compare"] => return Ok(database.fingerprint_replicas(group).await?.to_string()),
         ["fingerprint"] => return Ok(database.fingerprint().await?.to_string()),
         ["poison"] => return Ok(poison.map_or("none".into(), |poison| poison.description)),
-        ["skip", slot] => match &poison.map(|poison| poison.suspects).unwrap_or_default()[..] {
+        ["skip", slot] => match &poison.map_or_default(|poison| poison.suspects)[..] {
             [command] if command.slot.0 == slot.parse::<u64>()? => group.skip(command, false).await?,
             _ => Err("this node is not stuck at a single command in that slot")?,
         },

@@ -221,7 +221,7 @@ pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
     };
     header.groups = groups.iter().enumerate().map(of).collect();
     // Users are stored in the first group.
-    header.users = groups.first().map(|(_, first)| first.users().to_map()).unwrap_or_default();
+    header.users = groups.first().map_or_default(|(_, first)| first.users().to_map());
 }
 
 /// Writes a complete backup of `groups`, in order. Each has one of the `verifiers`, which checks its values.

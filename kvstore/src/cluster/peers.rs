@@ -120,7 +120,7 @@ impl Peers {
             alive.map(|peer| (peer.node, Announcement::parse(&peer.announced.unwrap_or_default())));
         let now: BTreeMap<_, _> = announced.chain([(self.own, own)]).collect();
         let mut stored = self.announced.write().unwrap_or_else(PoisonError::into_inner);
-        let leads = |node| stored.get(node).map(|peer| peer.leads).unwrap_or_default();
+        let leads = |node| stored.get(node).map_or_default(|peer| peer.leads);
         let have_leaders_changed = now.iter().any(|(node, peer)| leads(node) != peer.leads);
         *stored = now;
         drop(stored);

@@ -289,7 +289,7 @@ impl Cluster {
 
     /// The number of the first group's voters that are not known to be down, and its total number of voters.
     pub(crate) fn voters_up(&self) -> (usize, usize) {
-        let voters = self.replicas.first().map(Replica::voters).unwrap_or_default();
+        let voters = self.replicas.first().map_or_default(Replica::voters);
         let down = self.peers.down();
         (voters.iter().filter(|voter| !down.contains(voter)).count(), voters.len())
     }

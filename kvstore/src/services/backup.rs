@@ -70,10 +70,7 @@ impl Backups {
             verifiers.push(verifier);
         }
         let indexes: Vec<_> = replicas.iter().map(|replica| replica.index as u32).collect();
-        let node = replicas
-            .first()
-            .map(|replica| format!("on node {}, ", replica.group().node()))
-            .unwrap_or_default();
+        let node = replicas.first().map_or_default(|replica| format!("on node {}, ", replica.group().node()));
         let (chunks, stream) = mpsc::channel(BUFFERED_CHUNKS);
         let (described, completed) = oneshot::channel();
         tokio::task::spawn_blocking(move || {

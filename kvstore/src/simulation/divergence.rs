@@ -111,7 +111,7 @@ async fn unify(cluster: &Cluster, donor: u64, adopts_from: Instant) -> Result<u3
 /// Disputed replicas answer no query, so the operator chooses among them unseen.
 async fn end_dispute(cluster: &Cluster, members: &[u64], preferred: u64) {
     let is_disputed = |node: &u64| {
-        let groups = cluster.processes.running(*node).map(|it| it.groups()).unwrap_or_default();
+        let groups = cluster.processes.running(*node).map_or_default(|it| it.groups());
         groups.iter().any(|group| group.condition() == Condition::Disputed)
     };
     let Some(donor) = [preferred].iter().chain(members).copied().find(is_disputed) else { return };

@@ -9,7 +9,7 @@ use kvstore_testkit::{
 
 fn get(client: &mut Client, name: &str) -> String {
     let reply = client.ask(command(&format!("CONFIG GET {name}")));
-    reply.items.last().map(|value| String::from_utf8_lossy(&value.text).into_owned()).unwrap_or_default()
+    reply.items.last().map_or_default(|value| String::from_utf8_lossy(&value.text).into_owned())
 }
 
 fn wait_for_value(cluster: &Cluster, node: usize, name: &str, expected: &str) {

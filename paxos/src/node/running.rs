@@ -367,5 +367,5 @@ async fn stalled(guard: &Guard) -> String {
         |poison: &Option<Poison>| poison.as_ref().is_some_and(|it| it.state == PoisonState::Stalled);
     // Cannot fail, since `guard` holds the sender.
     let poison = guard.poison().wait_for(is_stalled).await.ok().and_then(|poison| poison.clone());
-    poison.map(|poison| poison.description).unwrap_or_default()
+    poison.map_or_default(|poison| poison.description)
 }

@@ -6,9 +6,7 @@ pub(crate) const fn mix(hash: u64, with: u64) -> u64 {
 }
 
 pub(crate) fn of_bytes(bytes: &[u8]) -> u64 {
-    let mut words = bytes.chunks_exact(8);
-    let hash = words.by_ref().fold(bytes.len() as u64, |hash, word| {
-        mix(hash, word.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
-    });
-    words.remainder().iter().fold(hash, |hash, byte| mix(hash, u64::from(*byte)))
+    let (words, rest) = bytes.as_chunks();
+    let hash = words.iter().fold(bytes.len() as u64, |hash, word| mix(hash, u64::from_be_bytes(*word)));
+    rest.iter().fold(hash, |hash, byte| mix(hash, u64::from(*byte)))
 }

@@ -78,7 +78,7 @@ async fn storm(seed: u64) -> u64 {
         assert!(places.len() <= 1, "seed {seed}: {command} was applied at {places:?}");
         match outcome {
             Ok(place) => {
-                assert_eq!(places.first().map(u64::to_string).unwrap_or_default(), place, "seed {seed}");
+                assert_eq!(places.first().map_or_default(u64::to_string), place, "seed {seed}");
                 assert!(first_read.split(' ').any(|held| held == command), "seed {seed}: a stale read");
             }
             Err(ProposeError::Unknown) => {}

@@ -41,7 +41,7 @@ impl Stream {
     /// The other side's certificate, followed by its intermediate certificates.
     #[cfg(feature = "tls")]
     pub(crate) fn peer_certificates(&self) -> Vec<rustls::pki_types::CertificateDer<'static>> {
-        self.tls.as_deref().map(|tls| locked(tls).peer_certificates().to_vec()).unwrap_or_default()
+        self.tls.as_deref().map_or_default(|tls| locked(tls).peer_certificates().to_vec())
     }
 
     /// The underlying socket, for its addresses and options.

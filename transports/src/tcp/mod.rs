@@ -246,7 +246,7 @@ impl Transport for Tcp {
     fn counters(&self, peer: Option<NodeId>) -> TransportCounters {
         match peer {
             None => self.shared.totals.read(),
-            Some(node) => self.shared.peer(node).map(|peer| peer.counters.read()).unwrap_or_default(),
+            Some(node) => self.shared.peer(node).map_or_default(|peer| peer.counters.read()),
         }
     }
 

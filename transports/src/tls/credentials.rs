@@ -369,7 +369,7 @@ impl Loaded {
         #[allow(deprecated, reason = "the provider with post-quantum keys takes much longer to build")]
         let provider = Arc::new(ring::default_provider());
         let mut texts = contents.iter();
-        let mut next = || texts.next().map(Vec::as_slice).unwrap_or_default();
+        let mut next = || texts.next().map_or_default(Vec::as_slice);
         let own = match &files.certificate {
             None => None,
             Some((path, key_path)) => {
@@ -390,7 +390,7 @@ impl Loaded {
                 Some(Arc::new(verifier.map_err(|why| TlsError(format!("{} {why}", path.display())))?))
             }
         };
-        let chain = own.as_ref().map(|own| own.cert.clone()).unwrap_or_default();
+        let chain = own.as_ref().map_or_default(|own| own.cert.clone());
         let own = own.map(|own| Arc::new(SingleCertAndKey::from(own)));
         let serve = |callers| {
             let Some(own) = &own else { return Ok(None) };
@@ -430,8 +430,7 @@ impl Loaded {
             periods: chain_periods(&chain),
             authority_periods: verifier
                 .as_ref()
-                .map(|it| authority_periods(&chain, &it.file().certificates()))
-                .unwrap_or_default(),
+                .map_or_default(|it| authority_periods(&chain, &it.file().certificates())),
             chain,
             verifier,
             contents,

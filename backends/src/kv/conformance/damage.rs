@@ -140,7 +140,7 @@ fn damage(image: &mut Image, earlier: &[Image], trial: usize, random: &mut fastr
         _ => ("a misplaced write", random.choice(&pages)),
     };
     let length = page.len();
-    *page = source.map(|(.., bytes)| bytes.clone()).unwrap_or_default();
+    *page = source.map_or_default(|(.., bytes)| bytes.clone());
     page.resize(length, 0);
     Some(format!("{what} of page {number} of {}", path.display()))
 }

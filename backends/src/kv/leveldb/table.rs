@@ -246,7 +246,7 @@ impl Table {
         let [meta, blocks] = [(); 2].map(|()| take_handle(from, self.bytes).ok_or_else(|| self.damaged()));
         let meta = Block::decode(self.read(meta?, None)?).ok_or_else(|| self.damaged())?;
         let filter = meta.get(0).filter(|entry| entry.internal_key() == FILTER_NAME);
-        let mut handle = filter.map(|entry| entry.stored).unwrap_or_default();
+        let mut handle = filter.map_or_default(|entry| entry.stored);
         let filters = take_handle(&mut handle, self.bytes);
         let (stamps, _) = handle.as_chunks();
         let index = Index {

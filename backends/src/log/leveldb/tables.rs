@@ -97,10 +97,8 @@ impl Tables {
                     }
                 }
             })?;
-            let later = files
-                .last()
-                .map(|(_, next)| pending.split_off(&sort_key(next.first_key())))
-                .unwrap_or_default();
+            let later =
+                files.last().map_or_default(|(_, next)| pending.split_off(&sort_key(next.first_key())));
             for Newest { version, table, last_table } in std::mem::replace(&mut pending, later).into_values()
             {
                 if let Some(range) = version.record {

@@ -95,9 +95,13 @@ fn register(number: usize) -> io::Result<&'static Instance> {
         pAppData: ptr::from_ref(new).cast_mut().cast(),
         xOpen: Some(open),
         xDelete: forwarded!(xDelete(name: *const c_char, sync: c_int) -> c_int, sys::SQLITE_MISUSE),
-        xAccess: forwarded!(xAccess(name: *const c_char, flags: c_int, out: *mut c_int) -> c_int, sys::SQLITE_MISUSE),
+        xAccess: forwarded!(
+            xAccess(name: *const c_char, flags: c_int, out: *mut c_int) -> c_int,
+            sys::SQLITE_MISUSE
+        ),
         xFullPathname: forwarded!(
-            xFullPathname(name: *const c_char, length: c_int, out: *mut c_char) -> c_int, sys::SQLITE_MISUSE
+            xFullPathname(name: *const c_char, length: c_int, out: *mut c_char) -> c_int,
+            sys::SQLITE_MISUSE
         ),
         xDlOpen: forwarded!(xDlOpen(name: *const c_char) -> *mut c_void, ptr::null_mut()),
         xDlError: forwarded!(xDlError(length: c_int, out: *mut c_char) -> (), ()),

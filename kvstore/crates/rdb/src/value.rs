@@ -122,10 +122,10 @@ fn fields(r: &AnyReader<'_>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
 /// Reads a listpack with the name, value and expiry time of each field.
 fn expiring_fields(r: &mut AnyReader<'_>) -> Result<Vec<Part>> {
     let all = r.listpack()?;
-    let fields = all.chunks_exact(3).map(|field| {
-        let deadline = std::str::from_utf8(&field[2]).ok()?.parse().ok()?;
+    let fields = all.as_chunks().0.iter().map(|[name, value, deadline]| {
+        let deadline = std::str::from_utf8(deadline).ok()?.parse().ok()?;
         let deadline = Some(deadline).filter(|deadline| *deadline > 0);
-        Some(Field { name: field[0].clone(), value: field[1].clone(), deadline })
+        Some(Field { name: name.clone(), value: value.clone(), deadline })
     });
     let fields = fields.collect::<Option<_>>();
     Ok(vec![Part::Fields(fields.ok_or_else(|| r.damaged("invalid expiry time of a hash field"))?)])

@@ -89,7 +89,7 @@ pub(super) async fn run(options: &CacheOptions, client: &ClientOptions) -> Resul
         print_json(&outcome);
     } else {
         let Outcome { hit_rate, lookups_per_second, errors, first_error } = &outcome;
-        let example = first_error.as_ref().map(|error| format!(", such as: {error}")).unwrap_or_default();
+        let example = first_error.as_ref().map_or_default(|error| format!(", such as: {error}"));
         print_line!(
             "{:.2}% hits, {lookups_per_second:.0} lookups/s, {errors} errors{example}",
             hit_rate * 100.0

@@ -71,7 +71,7 @@ impl Conversion {
     fn record_loss(&mut self, directive: &Directive, advice: &str) {
         let Directive { place, name, args } = directive;
         let subject = args.first().filter(|_| CUMULATIVE.contains(&&**name));
-        let subject = subject.map(|first| format!(" {first}")).unwrap_or_default();
+        let subject = subject.map_or_default(|first| format!(" {first}"));
         self.losses.push(format!("{place}: {name}{subject}: {advice}"));
     }
 

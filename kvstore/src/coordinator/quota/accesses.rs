@@ -55,7 +55,7 @@ pub(super) async fn fetch(memory: &Memory, cluster: &Cluster) {
         sleep(INTERVAL).await;
     }
     if memory.policy().evicts() && !cluster.sharding.is_on() {
-        let mut peers = cluster.replicas.first().map(Replica::voters).unwrap_or_default();
+        let mut peers = cluster.replicas.first().map_or_default(Replica::voters);
         peers.retain(|peer| *peer != cluster.settings.node);
         join_all(peers.into_iter().map(|peer| fetch_from(memory, cluster, peer))).await;
     }
@@ -82,7 +82,7 @@ async fn fetch_from(memory: &Memory, cluster: &Cluster, peer: NodeId) {
 /// Answers a [`HISTORY_REQUEST`].
 pub(crate) fn export_accesses(memory: &Memory, part: &[u8], reply: &mut BytesMut) {
     let part = number::integer(part).and_then(|part| usize::try_from(part).ok());
-    write::bulk(reply, &part.map(|part| memory.tracker.export(part)).unwrap_or_default());
+    write::bulk(reply, &part.map_or_default(|part| memory.tracker.export(part)));
 }
 
 /// Merges a peer message if it holds reports, and returns whether it does.

@@ -131,7 +131,7 @@ impl Memory {
     pub(super) fn refresh(&self, cluster: &Cluster) {
         // In a sharded cluster, each node has a limit of its own.
         let first = cluster.replicas.first().filter(|_| !cluster.sharding.is_on());
-        let voters = first.map(Replica::voters).unwrap_or_default();
+        let voters = first.map_or_default(Replica::voters);
         let lowest = |limit: fn(Announcement) -> Option<u64>| {
             voters
                 .iter()

@@ -333,8 +333,7 @@ impl Auth {
 
     /// The nodes that a first election waits for. `/readyz` names them without a login too.
     fn awaited_nodes(&self) -> String {
-        let alarms =
-            self.cluster.replicas.first().map(|first| first.group().alarms().list()).unwrap_or_default();
+        let alarms = self.cluster.replicas.first().map_or_default(|first| first.group().alarms().list());
         let absent = alarms.iter().filter(|alarm| alarm.kind == AlarmKind::AbsentMember);
         let nodes: Vec<_> = absent.filter_map(|alarm| Some(format!("node {}", alarm.peer?))).collect();
         if nodes.is_empty() { "the other nodes".into() } else { nodes.join(" and ") }
@@ -432,7 +431,7 @@ impl Auth {
     /// Answers [`USER_REQUEST`].
     pub(crate) async fn describe_user(&self, name: &[u8]) -> Result<String, RequestError> {
         let user = self.local_user(&String::from_utf8_lossy(name)).await.ok_or_else(Users::not_loaded)?;
-        Ok(user.map(|user| user.to_stored()).unwrap_or_default())
+        Ok(user.map_or_default(|user| user.to_stored()))
     }
 
     /// Creates or changes a user on all nodes.

@@ -270,7 +270,7 @@ impl Session {
              rbp={output_capacity} obl={output} oll={pushes} omem={unsent} tot-mem={total} events={events} \
              cmd={command} user={user} redir={redirect} resp={resp} lib-name={library} \
              lib-ver={library_version} tot-net-in={received} tot-net-out={sent} tot-cmds={commands}\n",
-            local = local.map(|local| local.to_string()).unwrap_or_default(),
+            local = local.map_or_default(|local| local.to_string()),
             age = self.age().as_secs(),
             idle = self.idle_time().as_secs(),
             flags = self.flags(),

@@ -43,7 +43,7 @@ impl Traffic {
 
     /// This node's load during the last second.
     pub(crate) fn load(&self) -> Load {
-        self.samples().back().map(|sample| sample.own).unwrap_or_default()
+        self.samples().back().map_or_default(|sample| sample.own)
     }
 
     /// The load of the whole cluster in each second, oldest first.

@@ -65,7 +65,7 @@ impl Losses {
         }
         // The counts include messages from before this node started or joined, so only a known drop is a
         // loss.
-        checkpoint.since_drop.map(|age| Loss { buckets, age }).unwrap_or_default()
+        checkpoint.since_drop.map_or_default(|age| Loss { buckets, age })
     }
 
     /// Takes the incarnation of each live peer. A sender that has failed in the middle of publishing may have

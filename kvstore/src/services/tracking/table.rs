@@ -79,7 +79,7 @@ impl Table {
 
     pub(crate) fn prefixes(&self, client: u64) -> Vec<Bytes> {
         let tracked = self.clients.get(&client);
-        tracked.map(|tracked| tracked.prefixes.iter().cloned().collect()).unwrap_or_default()
+        tracked.map_or_default(|tracked| tracked.prefixes.iter().cloned().collect())
     }
 
     /// The clients in broadcast mode that track `key`, each with its matching prefix.
@@ -102,7 +102,7 @@ impl Table {
     /// Removes a client and its prefixes. Its entries in `readers` remain until each key changes, and are
     /// ignored at that point.
     pub(crate) fn remove(&mut self, client: u64) {
-        for prefix in self.clients.remove(&client).map(|tracked| tracked.prefixes).unwrap_or_default() {
+        for prefix in self.clients.remove(&client).map_or_default(|tracked| tracked.prefixes) {
             if let Some(clients) = self.prefixes.get_mut(&prefix) {
                 clients.remove(&client);
                 if clients.is_empty() {

@@ -68,7 +68,8 @@ fn an_older_base_stands_in_for_a_damaged_one() {
     let archive = Archive::new();
     let old = archive.cluster(1, &["--archive-base-interval", "1s"]);
     let count: u32 = eventually("a second base", || {
-        Some(ask(&old, "INCR a")).filter(|_| archive.objects("0/base").len() > 1).ok_or(())
+        let count = ask(&old, "INCR a");
+        (archive.objects("0/base").len() > 1).then_some(count).ok_or(())
     });
     archive.catch_up(&old);
     drop(old);

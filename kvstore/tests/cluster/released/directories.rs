@@ -11,6 +11,7 @@ use std::{
 };
 
 use kvstore::engine::ClusterVersion;
+use kvstore_resp::number::hexadecimal;
 use kvstore_testkit::{HOST, Processes, eventually, free_ports, program};
 use redis::{Connection, FromRedisValue, ToRedisArgs, Value, cmd};
 use sha2::{Digest as _, Sha256};
@@ -102,7 +103,7 @@ fn dump(client: &mut Connection) -> Vec<String> {
         for key in sorted(client, "KEYS", b"*") {
             let kind: String = ask(client, "TYPE", &key);
             let expires_at: i64 = ask(client, "PEXPIRETIME", &key);
-            let hash = format!("{:x}", Sha256::digest(contents(client, &key, &kind)));
+            let hash = hexadecimal(&Sha256::digest(contents(client, &key, &kind)));
             let revision: u64 = ask(client, "KV.REV", &key);
             let mut line = format!("{} {} {revision}", repr(&Value::BulkString(key)), &hash[..16]);
             if (kind.as_str(), expires_at, database) != ("string", -1, 0) {

@@ -44,8 +44,7 @@ process.stdin.on('end', () => has_ended = true).resume();
 ";
 
 fn start_clients(port: u16) -> Vec<(&'static str, Child)> {
-    let modules =
-        Command::new("npm").args(["root", "--global"]).output().map(|it| it.stdout).unwrap_or_default();
+    let modules = Command::new("npm").args(["root", "--global"]).output().map_or_default(|it| it.stdout);
     let script = |program: &str, flag: &str, text: &str| {
         let mut command = Command::new(program);
         command

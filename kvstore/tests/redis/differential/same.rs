@@ -19,7 +19,7 @@ pub(crate) fn are_equivalent(command: &Command, queued: &[Command], theirs: &Rep
     let kinds = (theirs.kind(), ours.kind());
     let are_errors = theirs.is_error() && ours.is_error();
     let are_strings = kinds == (b'$', b'$') && !theirs.is_null() && !ours.is_null();
-    let subcommand = command.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
+    let subcommand = command.get(1).map_or_default(|word| word.to_ascii_uppercase());
     let are_both = |error: &[u8]| [theirs, ours].iter().all(|reply| reply.line.starts_with(error));
     match &name[..] {
         // `kvstore` has its own help texts.

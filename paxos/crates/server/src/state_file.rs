@@ -14,7 +14,7 @@ const CHECKSUM_BYTES: usize = 33;
 fn seal(text: &[u8]) -> Vec<u8> {
     let checksum = crc32c::crc32c(text);
     let bits = (0..32).rev().map(|bit| if checksum >> bit & 1 == 0 { b' ' } else { b'\t' });
-    text.iter().copied().chain(bits).chain([b'\n']).collect()
+    text.iter().copied().chain(bits).chain(*b"\n").collect()
 }
 
 /// `None` if the checksum does not match. A line that is itself damaged is left for the parser to reject.

@@ -126,7 +126,7 @@ impl Observer {
 
     /// Everything that a voter has reported, in the name of its newest incarnation.
     pub(super) fn reported_by(&self, voter: AcceptorId) -> IncarnationState {
-        self.evidence.voters.get(voter).map(|observed| observed.state).unwrap_or_default()
+        self.evidence.voters.get(voter).map_or_default(|observed| observed.state)
     }
 
     fn lost_by(&self, voter: AcceptorId) -> Option<DurableState> {

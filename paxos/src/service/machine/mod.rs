@@ -296,7 +296,7 @@ impl<S: Service> Machine<S> {
         let ask =
             |query| ask(query).inspect(|_| self.observer.iter().for_each(|observe| observe(self, None)));
         context::with_query(self.published.clone(), || match Query::parse(&query) {
-            Query::Timer => Ok(self.executor.timer()?.map(Timer::encode).unwrap_or_default()),
+            Query::Timer => Ok(self.executor.timer()?.map_or_default(Timer::encode)),
             Query::Feed(after) if has_feed => Ok(self.history.query(after)),
             Query::Positioned(own) if has_feed => {
                 Ok(self.history.end().prepend_to(&ask(query.slice_ref(own))?))

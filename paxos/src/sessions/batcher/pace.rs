@@ -109,7 +109,7 @@ impl Pace {
     /// How much may wait, if the overload has lasted.
     pub(super) fn queue_limit(&self) -> Option<usize> {
         let [earlier, later] = self.backlog.as_ref()?.capacities;
-        Some(earlier?.max(later?)).filter(|_| !crate::planted::is(crate::planted::Bug::OverloadIsQueued))
+        (!crate::planted::is(crate::planted::Bug::OverloadIsQueued)).then_some(earlier?.max(later?))
     }
 
     /// Otherwise the queue may be empty only because its calls were refused.

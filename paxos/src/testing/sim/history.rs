@@ -189,7 +189,7 @@ impl History {
             EntryKind::Commands => {
                 let decoded = batch::decode(&entry.payload);
                 ensure!(decoded.is_ok(), "I3", "slot {slot} holds a malformed batch");
-                decoded.map(|batch| batch.commands).unwrap_or_default()
+                decoded.map_or_default(|batch| batch.commands)
             }
             EntryKind::Noop | EntryKind::Membership => Vec::new(),
         };

@@ -121,7 +121,7 @@ impl StateMachine for Tally {
         if self.fault != Fault::RestoreAdds {
             state.0.clear();
         }
-        state.0.extend(counts.chunks_exact(2).map(|pair| (pair[0], pair[1])));
+        state.0.extend(counts.as_chunks().0.iter().map(|&[key, count]| (key, count)));
         state.1 = *all;
         self.applied = upto;
         Ok(())

@@ -94,8 +94,8 @@ pub const CLUSTER: ClusterId = ClusterId(0x7472_616e_7370_6f72);
 pub(super) fn frame(from: NodeId, lane: Lane, number: u64, bytes: usize) -> Outgoing {
     // The contents vary by offset, so that reordered fragments are detected.
     let mut payload = std::vec![number as u8; bytes];
-    for (at, word) in payload.chunks_exact_mut(8).enumerate() {
-        word.copy_from_slice(&(at as u64 ^ number).to_le_bytes());
+    for (at, word) in payload.as_chunks_mut().0.iter_mut().enumerate() {
+        *word = (at as u64 ^ number).to_le_bytes();
     }
     let payload = Bytes::from(payload);
     let message = match lane {

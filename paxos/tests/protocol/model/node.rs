@@ -151,7 +151,7 @@ const fn storage(node: u64, has_witness: bool) -> StorageId {
 /// The replica of a fresh node, or of one that restarts from the disk of `before`.
 fn replica(node: u64, bounds: &Bounds, before: Option<&ModelNode>) -> Replica {
     let storage = before.map_or(storage(node, bounds.has_witness), |it| it.storage);
-    let (hard_state, entries) = before.map(|it| (it.durable, it.entries.clone())).unwrap_or_default();
+    let (hard_state, entries) = before.map_or_default(|it| (it.durable, it.entries.clone()));
     let config = Config {
         // Send the commit index as soon as it advances, without a timer.
         max_watermark_delay: Duration::ZERO,

@@ -88,7 +88,7 @@ impl Exploration {
                 |model: &Self, cluster: &Cluster| {
                     let model_nodes = model.model_nodes(cluster);
                     let longest = model_nodes.iter().max_by_key(|model_node| model_node.applied.len());
-                    let longest = longest.map(|model_node| model_node.applied.as_slice()).unwrap_or_default();
+                    let longest = longest.map_or_default(|model_node| model_node.applied.as_slice());
                     model_nodes.iter().all(|model_node| longest.starts_with(&model_node.applied))
                 },
             ),

@@ -298,7 +298,7 @@ struct Handwritten {
 impl Handwritten {
     fn open(file: Option<PathBuf>) -> Self {
         let stored = file.as_ref().and_then(|file| fs::read(file).ok());
-        let (applied, tally) = stored.map(|it| ciborium::from_reader(&it[..]).unwrap()).unwrap_or_default();
+        let (applied, tally) = stored.map_or_default(|it| ciborium::from_reader(&it[..]).unwrap());
         let mut dispatcher = Dispatcher::new();
         // A dispatcher cannot decode the timer commands of release 0.2.4.
         dispatcher.skip_slots((1..=UNDECODABLE_SLOT.0).map(Slot));

@@ -438,7 +438,7 @@ impl<'a> Context<'a> {
     // deleted, except for streams.
 
     fn tables(&self, key: &[u8], kind: Kind) -> Outcome<TablesRef<'_>> {
-        Ok(self.find(key, kind)?.map(|record| record.tables(&self.pins)).unwrap_or_default())
+        Ok(self.find(key, kind)?.map_or_default(|record| record.tables(&self.pins)))
     }
 
     pub(crate) fn list(&self, key: &[u8]) -> Outcome<List<'_>> {

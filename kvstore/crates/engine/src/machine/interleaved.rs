@@ -148,7 +148,7 @@ mod tests {
     fn each_read_sees_exactly_the_writes_before_it() {
         let mut machine = Machine::default();
         let batch = machine.interleaved_reads().batch();
-        let values = [b'a', b'b', b'c', b'd'].map(|byte| vec![byte; MAX_EAGER_BYTES * 2 / 3]);
+        let values = b"abcd".map(|byte| vec![byte; MAX_EAGER_BYTES * 2 / 3]);
         let mut commands = Vec::new();
         for (position, value) in (0..).zip(&values) {
             let client = Some(batch.push(position, codec::encoded(0, op::GET.code, [&b"k"[..]]).freeze()));

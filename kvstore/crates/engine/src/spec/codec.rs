@@ -183,7 +183,7 @@ fn parts(bytes: &[u8]) -> Option<(Header, Opcode, &[u8])> {
 
 /// The header of a command, or an empty one if the command is malformed.
 pub fn header(bytes: &[u8]) -> Header {
-    parts(bytes).map(|(header, ..)| header).unwrap_or_default()
+    parts(bytes).map_or_default(|(header, ..)| header)
 }
 
 /// Overwrites the timestamp of a command. Returns false if it has none.

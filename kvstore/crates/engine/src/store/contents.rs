@@ -21,8 +21,7 @@ impl Contents for Listed {
                 let digest = damage
                     .check_record(record, |_| Ok(()))
                     .map_or_else(|_| "unreadable".into(), |digest| format!("digest {digest:016x}"));
-                let expiry =
-                    record.expires_at().map(|time| format!(", expires at {time}")).unwrap_or_default();
+                let expiry = record.expires_at().map_or_default(|time| format!(", expires at {time}"));
                 let value = format!("{:?}, {digest}{expiry}", record.kind());
                 visit(&format!("db{database} \"{}\"", record.key().escape_ascii()), &value)
             })?;

@@ -22,10 +22,7 @@ fn row(expires_at: u64, key: &[u8]) -> Vec<u8> {
 }
 
 fn split(row: Row<'_>) -> (u64, &[u8]) {
-    row.key
-        .split_first_chunk()
-        .map(|(expires_at, key)| (u64::from_be_bytes(*expires_at), key))
-        .unwrap_or_default()
+    row.key.split_first_chunk().map_or_default(|(expires_at, key)| (u64::from_be_bytes(*expires_at), key))
 }
 
 impl ExpiryIndex {

@@ -209,11 +209,9 @@ impl<'a> TablesRef<'a> {
         match self.0 {
             Content::Packed(bytes) => {
                 let found = Packed(bytes).nth(number);
-                found.map(|(rows, run)| Rows::packed(rows, run)).unwrap_or_default()
+                found.map_or_default(|(rows, run)| Rows::packed(rows, run))
             }
-            Content::Tables(tables, pins) => {
-                tables.get(number).map(|table| table.rows(pins)).unwrap_or_default()
-            }
+            Content::Tables(tables, pins) => tables.get(number).map_or_default(|table| table.rows(pins)),
         }
     }
 }

@@ -121,7 +121,7 @@ impl UsageTracker {
 
     /// Reports for all keys of one of the [`PARTS`](Self::PARTS).
     pub fn export(&self, part: usize) -> Vec<u8> {
-        self.0.shards.get(part).map(|shard| lock(shard).export(part)).unwrap_or_default()
+        self.0.shards.get(part).map_or_default(|shard| lock(shard).export(part))
     }
 
     /// Records the accesses that another node has reported.

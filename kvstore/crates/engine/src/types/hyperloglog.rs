@@ -270,7 +270,7 @@ fn estimate(registers: &[u8]) -> u64 {
     registers.iter().for_each(|register| counts[usize::from(*register) % 64] += 1);
     let mut sum = ALL * tau((ALL - f64::from(counts[MAX_ZEROS])) / ALL);
     for count in counts[1..MAX_ZEROS].iter().rev() {
-        sum = (sum + f64::from(*count)) * 0.5;
+        sum = sum.midpoint(f64::from(*count));
     }
     sum += ALL * sigma(f64::from(counts[0]) / ALL);
     (ALPHA * ALL * ALL / sum).round() as u64

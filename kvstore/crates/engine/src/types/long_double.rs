@@ -47,7 +47,7 @@ impl LongDouble {
         if mantissa == 0 {
             return Self::default();
         }
-        let bits = u128::BITS - mantissa.leading_zeros();
+        let bits = mantissa.bit_width();
         if bits <= 64 {
             let up = 64 - bits;
             return Self {

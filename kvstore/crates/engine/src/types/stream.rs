@@ -398,13 +398,13 @@ impl<'a> Stream<'a> {
 
     /// The ID of the first remaining entry.
     pub(crate) fn first_id(self) -> Id {
-        self.entries().at(0).map(Entry::id).unwrap_or_default()
+        self.entries().at(0).map_or_default(Entry::id)
     }
 
     /// The ID of the last remaining entry.
     pub(crate) fn last_id(self) -> Id {
         let last = self.entries().len().checked_sub(1);
-        last.and_then(|last| self.entries().at(last)).map(Entry::id).unwrap_or_default()
+        last.and_then(|last| self.entries().at(last)).map_or_default(Entry::id)
     }
 
     pub(crate) fn metadata(self) -> Metadata {

@@ -61,7 +61,7 @@ fn hashed_key(member: &[u8]) -> Vec<u8> {
 
 /// Splits a row key into its 8-byte prefix and the member name.
 fn split(key: &[u8]) -> ([u8; 8], &[u8]) {
-    key.split_first_chunk().map(|(first, name)| (*first, name)).unwrap_or_default()
+    key.split_first_chunk().map_or_default(|(first, name)| (*first, name))
 }
 
 fn decode_rank_key(key: &[u8]) -> Scored<'_> {

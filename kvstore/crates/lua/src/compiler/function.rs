@@ -159,7 +159,7 @@ impl Function {
 
     /// Ends a loop and patches its `break` jumps to target the next instruction.
     pub(super) fn close_loop(&mut self) {
-        for exit in self.loops.pop().map(|(_, exits)| exits).unwrap_or_default() {
+        for exit in self.loops.pop().map_or_default(|(_, exits)| exits) {
             self.patch_jump_to_here(exit);
         }
     }

@@ -109,7 +109,7 @@ impl cluster_server::Cluster for Api {
     async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>> {
         let read = if request.get_ref().linearizable { CURRENT } else { LOCAL };
         let HeaderResponse { header } = self.query(read, Query::Revision).await?;
-        let members = request.extensions().get().map(Members::list).unwrap_or_default();
+        let members = request.extensions().get().map_or_default(Members::list);
         let members = members.into_iter().map(|member| Member {
             id: member.id.0,
             name: format!("node-{}", member.id.0),

@@ -355,7 +355,7 @@ impl<'a> Voters<'a> {
             (Health::Warning, format!("{status}, but clients cannot reach {nodes} from here: {advice}"))
         } else if let Some((node, group)) = replicas.iter().find(|(_, group)| !group.in_sync) {
             let why = group.out_of_sync.as_deref().unwrap_or("it is catching up");
-            let advice = self.advice(*node).map(|step| format!("; {step} node {node}")).unwrap_or_default();
+            let advice = self.advice(*node).map_or_default(|step| format!("; {step} node {node}"));
             (
                 Health::Warning,
                 format!("{status}, but node {node} is behind: {why}; meanwhile {tolerance}{advice}"),

@@ -71,7 +71,7 @@ pub(crate) async fn save(consensus: &Weak<paxos::Node>, prober: &Prober, data_di
     let save = move || {
         // Held until the file is replaced, so that an older state never overwrites a newer one.
         let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
-        let requests = consensus.upgrade().map(|node| node.merge_maintenance(Vec::new())).unwrap_or_default();
+        let requests = consensus.upgrade().map_or_default(|node| node.merge_maintenance(Vec::new()));
         if requests.is_empty() {
             return Ok(());
         }

@@ -30,7 +30,7 @@ impl AlarmReport {
 
     /// The words that the text continues.
     pub(crate) fn subject(&self) -> String {
-        self.group.map(|group| format!("group {group} ")).unwrap_or_default()
+        self.group.map_or_default(|group| format!("group {group} "))
     }
 }
 

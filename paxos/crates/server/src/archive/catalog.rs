@@ -205,7 +205,7 @@ impl Catalog {
             return format!("its archive ends with {end}; choose an earlier point, or the latest one");
         }
         let gap = self.gaps().into_iter().find(|gap| gap.first == range.last.next());
-        let cause = gap.map(|gap| format!(" ({})", gap.cause())).unwrap_or_default();
+        let cause = gap.map_or_default(|gap| format!(" ({})", gap.cause()));
         format!("its archive has a gap after {end}{cause}; choose a point that 'archive list' shows")
     }
 
@@ -309,8 +309,7 @@ mod tests {
                 [(); 12].map(|()| (random.u64(1..40), random.u64(..8))).map(|(at, more)| (at, at + more));
             let all = catalog(&bases, &segments, &[]);
             let cutoff = random.u64(..500);
-            let expired =
-                all.bases_until(cutoff).last().map(|base| all.superseded_by(base)).unwrap_or_default();
+            let expired = all.bases_until(cutoff).last().map_or_default(|base| all.superseded_by(base));
             let mut kept = all.clone();
             kept.bases.retain(|object| !expired.contains(object));
             kept.segments.retain(|object| !expired.contains(object));

@@ -203,7 +203,7 @@ impl Salvage {
                 return Ok(Salvaged { index, state: keep(machine), caveats: vec![caveat] });
             }
             let log = copy.recovered.groups.get(&group);
-            let promised = log.map(|log| log.hard_state.promised).unwrap_or_default();
+            let promised = log.map_or_default(|log| log.hard_state.promised);
             match copy.replay_until_poison(group, || open(index)).await {
                 // A node that has only just joined has an empty replica.
                 Ok((replayed, _)) if replayed.upto == Slot::ZERO => {}

@@ -191,8 +191,7 @@ impl Stored {
             let fields = certificate.tbs_certificate();
             let [name, issuer] =
                 [fields.subject(), fields.issuer()].map(|it| it.to_string().replacen("CN=", "", 1));
-            let names =
-                fields.get_extension::<SubjectAltName>().ok()?.map(|(_, names)| names.0).unwrap_or_default();
+            let names = fields.get_extension::<SubjectAltName>().ok()?.map_or_default(|(_, names)| names.0);
             let hosts = names.iter().map(host_of).collect::<Option<_>>()?;
             let serial = fields.serial_number().as_bytes().to_vec();
             let has_key =

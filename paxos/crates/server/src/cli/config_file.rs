@@ -321,8 +321,7 @@ fn template(own: &impl CommandLine, serve: &Command) -> String {
     ];
     for setting in settings(serve) {
         let name = setting.get_long().unwrap_or_default();
-        let help =
-            setting.get_long_help().or(setting.get_help()).map(ToString::to_string).unwrap_or_default();
+        let help = setting.get_long_help().or(setting.get_help()).map_or_default(ToString::to_string);
         lines.push(String::new());
         lines.extend(help.split("\n\n").flat_map(|text| wrap(text, 108)).map(|line| format!("# {line}")));
         let default = setting.get_default_values().first().and_then(|value| value.to_str());

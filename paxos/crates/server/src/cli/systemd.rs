@@ -1,6 +1,6 @@
 //! Notifications for systemd. They do nothing unless systemd started the process.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use sd_notify::NotifyState;
 
@@ -13,12 +13,9 @@ pub(super) fn notify(state: NotifyState<'_>) {
 /// Reports `READY` at once, then keeps reporting the node's state as `STATUS` and pinging the watchdog.
 ///
 /// `READY` must not wait for a majority: `systemctl start` would hang on the first node of a cluster.
-pub(super) async fn supervise(
-    describe: impl AsyncFn() -> &'static str,
-    is_alive: impl Fn() -> bool,
-) -> Infallible {
+pub(super) async fn supervise(describe: impl AsyncFn() -> &'static str, is_alive: impl Fn() -> bool) -> ! {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     notify(NotifyState::Ready);
     let status = async {
@@ -39,8 +36,8 @@ pub(super) async fn supervise(
 }
 
 /// Pings the watchdog, at once and then periodically, whenever `is_alive` holds.
-pub(super) async fn feed_watchdog(is_alive: impl Fn() -> bool) -> Infallible {
-    let Some(timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+pub(super) async fn feed_watchdog(is_alive: impl Fn() -> bool) -> ! {
+    let Some(timeout) = sd_notify::watchdog_enabled() else { std::future::pending::<!>().await };
     loop {
         if is_alive() {
             notify(NotifyState::Watchdog);

@@ -68,7 +68,7 @@ impl MembershipTask {
     async fn round(&self, is_sharded: bool, may_vote: impl Future<Output = ()>) {
         let requests @ Requests { setup, manifest, protocol, .. } = &self.requests;
         let node = &*self.local.context;
-        let open = || node.consensus.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let open = || node.consensus.upgrade().map_or_default(|node| node.groups());
         let mut groups = open();
         groups.sort_by_key(Group::id);
         groups.truncate(if is_sharded { 1 } else { usize::MAX });

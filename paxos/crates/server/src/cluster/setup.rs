@@ -100,7 +100,7 @@ impl Setup {
             let (id, groups) = match source.open(self.program, None)?.source {
                 Source::Backup(mut from) => {
                     let summary = self.backups.describe(&mut from)?;
-                    (Some(summary.id).filter(|_| !is_url(&source.name)), summary.groups)
+                    ((!is_url(&source.name)).then_some(summary.id), summary.groups)
                 }
                 Source::Archive(archive) => (None, archive.groups().try_into().unwrap_or(u16::MAX)),
                 Source::Import(_) => bail!("it is not a backup"),

@@ -211,7 +211,7 @@ mod tests {
         }
         let peer = address.map(|listener| PeerPort { advertised: "127.0.0.1:1".into(), listener });
         let review = Review { config: &config, program: Program::new("test"), application, peer };
-        let error = review.check_access().err().map(|error| error.to_string()).unwrap_or_default();
+        let error = review.check_access().err().map_or_default(|error| error.to_string());
         let ports = ["--listen", "--own", "--resp", "--http", "--tls-http", "peer port"];
         let named: Vec<_> =
             ports.into_iter().filter(|name| error.contains(&format!("{name} 0.0.0.0:1"))).collect();

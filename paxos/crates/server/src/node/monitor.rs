@@ -82,7 +82,7 @@ async fn follow_leader(node: &NodeContext, group: &Group) {
 
 async fn find_endpoints(node: &NodeContext, setup: &Setup) {
     loop {
-        let peers = node.consensus.upgrade().map(|node| node.peers()).unwrap_or_default();
+        let peers = node.consensus.upgrade().map_or_default(|node| node.peers());
         node.observations
             .send_modify(|seen| seen.endpoints.retain(|id, _| peers.iter().any(|peer| peer.node == *id)));
         join_all(peers.iter().map(|peer| find_endpoint(node, setup, peer))).await;

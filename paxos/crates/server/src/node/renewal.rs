@@ -61,7 +61,7 @@ impl Peers<'_> {
     }
 
     fn all(&self) -> Vec<PeerHealth> {
-        self.node.consensus.upgrade().map(|node| node.peers()).unwrap_or_default()
+        self.node.consensus.upgrade().map_or_default(|node| node.peers())
     }
 
     async fn connect(&self, certificates: &Certificates, peer: &PeerHealth) -> io::Result<()> {

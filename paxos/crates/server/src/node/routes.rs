@@ -85,9 +85,7 @@ impl Instance {
         expose_placement(&self.local, &mut to);
         expose_process(&mut to);
         (self.own_metrics)(&mut to);
-        http::metrics(
-            node.consensus.upgrade().map(|node| node.prometheus()).unwrap_or_default() + &to.into_text(),
-        )
+        http::metrics(node.consensus.upgrade().map_or_default(|node| node.prometheus()) + &to.into_text())
     }
 
     fn protect(&self, routes: Router) -> Router {

@@ -332,7 +332,7 @@ impl<'w> Cluster<'w> {
     }
 
     fn transmit_all(&mut self, from: usize) -> Check {
-        let sent = self.nodes[from].process.as_mut().map(Process::take_sent).unwrap_or_default();
+        let sent = self.nodes[from].process.as_mut().map_or_default(Process::take_sent);
         sent.into_iter().try_for_each(|sent| self.transmit(from, sent))
     }
 

@@ -262,7 +262,7 @@ impl Disk {
         let Some(Opened { file: Some(file), position, .. }) = self.opened(from).cloned() else {
             return;
         };
-        let contents = self.files.get(file).map(File::contents).unwrap_or_default();
+        let contents = self.files.get(file).map_or_default(File::contents);
         let data: Vec<u8> = contents.into_iter().skip(position as usize).take(bytes as usize).collect();
         if let Some(opened) = self.opened(from) {
             opened.position += bytes;
@@ -308,7 +308,7 @@ impl Disk {
                 Entry::Directory => fs::create_dir_all(&path)?,
                 Entry::File(file) => {
                     let file = self.files.get(*file);
-                    fs::write(&path, file.map(|file| file.left(kept, random)).unwrap_or_default())?;
+                    fs::write(&path, file.map_or_default(|file| file.left(kept, random)))?;
                 }
             }
         }

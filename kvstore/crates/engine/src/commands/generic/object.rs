@@ -74,7 +74,7 @@ fn object(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
         "encoding" => write::bulk(reply, encoding(ctx, record).as_bytes()),
         "refcount" => write::integer(reply, 1),
         _ => {
-            let (usage, policy) = history.map(|it| it.usage(ctx.database(), key)).unwrap_or_default();
+            let (usage, policy) = history.map_or_default(|it| it.usage(ctx.database(), key));
             match (name, policy.is_lfu()) {
                 ("idletime", false) => write::count(reply, usage.idle_seconds().into()),
                 ("idletime", true) => {

@@ -191,7 +191,7 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
             Some(_) => {}
         }
     }
-    let next = pending.next().map(Pending::id).unwrap_or_default();
+    let next = pending.next().map_or_default(Pending::id);
     drop(pending);
     ctx.try_charge(cost::STREAM_PENDING_WRITE, claimed.len() + deleted.len())?;
     write::array(reply, 3);

@@ -157,8 +157,7 @@ mod tests {
         grant
             .check(&operation.command, operation.key_access, &arguments)
             .err()
-            .map(|error| error.to_string())
-            .unwrap_or_default()
+            .map_or_default(|error| error.to_string())
     }
 
     #[test]

@@ -57,7 +57,7 @@ impl Keyspace {
         let record = self.get(key);
         let revision = self.revision;
         let pins = Pins::default();
-        let string = record.map(|record| record.string(&pins)).unwrap_or_default();
+        let string = record.map_or_default(|record| record.string(&pins));
         let offset = offset.unwrap_or(string.len());
         let expires_at = record.and_then(Record::expires_at);
         let len = string.len().max(offset + part.len());

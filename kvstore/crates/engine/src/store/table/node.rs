@@ -412,5 +412,6 @@ fn overwrite(run: &mut Vec<u8>, old: Range<usize>, row: Row<'_>) {
     run.resize(after.max(before), 0);
     run.copy_within(old.end..before, end);
     run.truncate(after);
-    row.write_to(&mut &mut run[old.start..end]);
+    let mut space = &mut run[old.start..end];
+    row.write_to(&mut space);
 }

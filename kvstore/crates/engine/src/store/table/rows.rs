@@ -168,7 +168,7 @@ impl<'a> Rows<'a> {
         while let Storage::Branch(children, pins) = rows.storage {
             let (passed, rest) = children.split_at(child_index(children, key, pins));
             pass(passed);
-            rows = rest.first().map(|child| Self::of_child(child, pins)).unwrap_or_default();
+            rows = rest.first().map_or_default(|child| Self::of_child(child, pins));
         }
         rows.lease()
     }

@@ -47,7 +47,7 @@ impl Table {
                 level.chunks(MAX_CHILDREN).map(|children| Node::Branch(Arc::new(children.to_vec())));
             level = branches.map(Child::new).collect();
         }
-        level.pop().map(|Child { node, summary, .. }| Self { root: node, summary }).unwrap_or_default()
+        level.pop().map_or_default(|Child { node, summary, .. }| Self { root: node, summary })
     }
 
     /// A read-only view of the rows.

@@ -50,7 +50,7 @@ impl<W: Write> Encoder<W> {
                 .fill(&mut salt)
                 .map_err(|_| io::Error::other("no random numbers are available"))?;
         }
-        let id = key.map(Key::id).unwrap_or_default();
+        let id = key.map_or_default(Key::id);
         let header = [&MAGIC[..], &[FORMAT, key.is_some().into()], &id, &salt].concat();
         let checksum = crc32c_append(crc32c(name.as_bytes()), &header);
         to.write_all(&header)?;

@@ -109,7 +109,7 @@ impl Archiver {
     }
 
     fn add_new_groups(self: &Arc<Self>, running: &mut JoinSet<()>, stop: &CancellationToken) {
-        let groups = self.shared.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let groups = self.shared.node.upgrade().map_or_default(|node| node.groups());
         let mut sources = self.sources();
         for group in groups.into_iter().filter(|group| self.manifest.groups.contains(&group.id())) {
             if sources.contains_key(&group.id()) {
@@ -301,7 +301,7 @@ fn group_report(source: &Source) -> Option<GroupArchiveReport> {
         let applied = Slot(source.group.metrics().applied_index.get());
         let lag_ms = (source.age(since.min(applied)).as_millis() as u64).max(1);
         let error = progress.log_error.or(progress.base_error).or(progress.dispute_error);
-        let error = error.map(|error| format!(" ({error})")).unwrap_or_default();
+        let error = error.map_or_default(|error| format!(" ({error})"));
         let alarm =
             Some(format!("may not be restored from the archive to the state that it serves: {why}{error}"));
         return Some(GroupArchiveReport { group, slot: 0, time: 0, lag_ms, alarm });

@@ -99,7 +99,7 @@ impl Shared {
 
     /// The known commit index of each group. It shows a restore that an idle group has missed nothing.
     pub(super) async fn chosen(&self) -> BTreeMap<GroupId, Slot> {
-        let local = self.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let local = self.node.upgrade().map_or_default(|node| node.groups());
         let mut chosen: BTreeMap<_, _> =
             local.iter().filter_map(|it| Some((it.id(), it.known_chosen()?))).collect();
         if let Some(ask) = self.remote.get() {
@@ -203,7 +203,7 @@ impl Source {
         let has_failed = |group: &Group| {
             group.poison().borrow().as_ref().is_some_and(|it| it.state == PoisonState::Failed)
         };
-        let groups = self.shared.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let groups = self.shared.node.upgrade().map_or_default(|node| node.groups());
         !has_failed(&self.group)
             || !groups.iter().any(|group| group.id() == self.group.id() && has_failed(group))
     }

@@ -54,7 +54,7 @@ fn show(catalogs: &[Catalog]) {
             print_line!("gap: group {}, slots {}-{}: {}", catalog.group, gap.first, gap.last, gap.cause());
         }
         for period in catalog.disputes.periods() {
-            let last = period.last.map(|last| last.to_string()).unwrap_or_default();
+            let last = period.last.map_or_default(|last| last.to_string());
             print_line!(
                 "dispute: group {}, slots {}-{last}: the state of node {} may have differed",
                 catalog.group,

@@ -187,7 +187,7 @@ impl Process {
     fn spread_decisions(&mut self, world: &mut World<'_>, own: Identity) -> Check {
         for group in 0..self.instances.len() {
             let skipping = self.instances[group].as_ref().filter(|it| it.guard.gate.has_decisions());
-            for message in skipping.map(|it| it.participant(own.node).reminders()).unwrap_or_default() {
+            for message in skipping.map_or_default(|it| it.participant(own.node).reminders()) {
                 self.send_skip(world, (own, group), message)?;
             }
         }
