@@ -56,8 +56,8 @@ fn table(title: &str, sections: &[Section]) -> Table {
 
 fn criterion_home() -> PathBuf {
     let home = env::var_os("CRITERION_HOME").map(PathBuf::from).or_else(|| {
-        // The executable is in `release/deps` under the target directory.
-        Some(env::current_exe().ok()?.ancestors().nth(3)?.join("criterion"))
+        // The executable is in `release/build/PACKAGE/HASH/out` under the target directory.
+        Some(env::current_exe().ok()?.ancestors().nth(6)?.join("criterion"))
     });
     home.unwrap_or_default()
 }

@@ -11,7 +11,7 @@ use std::{
 /// Cargo builds no examples if tests are selected by name, so this builds one that is missing or outdated.
 pub fn example(package: &str, name: &str) -> PathBuf {
     let test = env::current_exe().expect("the path of the test binary");
-    let output = test.ancestors().nth(2).expect("a test binary is in TARGET/PROFILE/deps");
+    let output = test.ancestors().nth(5).expect("a test binary is in TARGET/PROFILE/build/PACKAGE/HASH/out");
     let program = output.join("examples").join(name);
     if !is_current(&program) {
         build(package, name, output);
