@@ -100,7 +100,7 @@ use self::{
 };
 pub use self::{
     group::{TypedError, decode_command, decode_reply, encode_command, encode_query},
-    service::{Dispatcher, Service},
+    service::{Dispatcher, FeedFilter, Service},
 };
 pub(crate) use self::{
     group::{check_command, decode_query},
@@ -139,6 +139,9 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
 
     /// See [`Service::FEED_BYTES`].
     const FEED_BYTES: usize = 0;
+
+    /// See [`Service::FEED_FILTER`].
+    const FEED_FILTER: FeedFilter<Self::Command> = None;
 
     /// Whether a replica that differs from an independent majority stops answering and takes a peer's state
     /// (`paxos/book/operations/divergence.md`). If not, it only raises an alarm.

@@ -61,6 +61,7 @@ impl<S: KvService> Service for KvMachine<S> {
 
     const VERSION: u32 = S::VERSION;
     const FEED_BYTES: usize = S::FEED_BYTES;
+    const FEED_FILTER: paxos::typed::FeedFilter<S::Command> = S::FEED_FILTER;
 
     fn version_of(command: &S::Command) -> u32 {
         S::version_of(command)

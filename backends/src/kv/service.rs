@@ -32,6 +32,9 @@ pub trait KvService: 'static {
     /// See [`Service::FEED_BYTES`](paxos::typed::Service::FEED_BYTES).
     const FEED_BYTES: usize = 0;
 
+    /// See [`Service::FEED_FILTER`](paxos::typed::Service::FEED_FILTER).
+    const FEED_FILTER: paxos::typed::FeedFilter<Self::Command> = None;
+
     /// Executes a command. An error rolls it back, and becomes its reply.
     ///
     /// It runs on every replica, and may run again after a crash. It must depend on nothing but `command` and the tables.

@@ -78,6 +78,7 @@ impl<S: SqlService> Service for SqlMachine<S> {
 
     const VERSION: u32 = S::VERSION;
     const FEED_BYTES: usize = S::FEED_BYTES;
+    const FEED_FILTER: paxos::typed::FeedFilter<S::Command> = S::FEED_FILTER;
 
     fn version_of(command: &S::Command) -> u32 {
         S::version_of(command)

@@ -38,6 +38,9 @@ pub trait SqlService: 'static {
     /// See [`Service::FEED_BYTES`](paxos::typed::Service::FEED_BYTES).
     const FEED_BYTES: usize = 0;
 
+    /// See [`Service::FEED_FILTER`](paxos::typed::Service::FEED_FILTER).
+    const FEED_FILTER: paxos::typed::FeedFilter<Self::Command> = None;
+
     /// See [`Service::version_of`](paxos::typed::Service::version_of).
     fn version_of(command: &Self::Command) -> u32 {
         let _ = command;

@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeSet,
     string::String,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
     vec::Vec,
 };
@@ -41,6 +44,10 @@ pub trait GroupExt {
 
     /// Refuses commands and queries with `Stopped` whenever `flag` is false. Only the first call has an effect.
     fn admit_requests_while(&self, flag: Arc<AtomicBool>);
+
+    /// Makes stale reads wait, or fail, until this replica has caught up once. Only a quorum can confirm that it has all that
+    /// it has served before a restart. Call it before the first client is served.
+    fn catch_up_before_stale_reads(&self);
 
     /// [`Group::in_sync`] for a status that the caller already has.
     fn in_sync_at(&self, status: &GroupStatus, max_lag_slots: u64) -> InSync;
@@ -99,6 +106,12 @@ impl GroupExt for Group {
 
     fn admit_requests_while(&self, flag: Arc<AtomicBool>) {
         let _ = self.0.admits_clients.set(flag);
+    }
+
+    fn catch_up_before_stale_reads(&self) {
+        if !self.0.may_be_behind.swap(true, Relaxed) {
+            tokio::spawn(self.clone().catch_up());
+        }
     }
 
     fn in_sync_at(&self, status: &GroupStatus, max_lag_slots: u64) -> InSync {

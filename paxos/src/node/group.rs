@@ -214,7 +214,7 @@ impl Group {
         query: Bytes,
     ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<> {
         let (reply, answer) = oneshot::channel();
-        self.ask(read, Query::One(query), ReadReply::One(reply), answer)
+        self.ask_for_client(read, Query::One(query), ReadReply::One(reply), answer)
     }
 
     /// Runs a short query on the calling thread if it has nothing to wait for, which is several times cheaper
@@ -225,7 +225,7 @@ impl Group {
     /// is not protected against an undeclared slow query
     /// (`paxos/book/library/service.md#slow-commands-and-queries`).
     pub fn try_query(&self, read: Read, query: &Bytes) -> Option<Bytes> {
-        if read == Read::Linearizable || self.0.is_suspended() {
+        if read == Read::Linearizable || self.0.is_suspended() || self.must_catch_up(read) {
             return None;
         }
         self.1.upgrade()?.try_query(read, query)
@@ -243,7 +243,7 @@ impl Group {
         max_answer_bytes: usize,
     ) -> impl Future<Output = Result<Answers, ReadError>> + Send + use<> {
         let (reply, answers) = oneshot::channel();
-        self.ask(read, Query::Many { queries, max_answer_bytes }, ReadReply::Many(reply), answers)
+        self.ask_for_client(read, Query::Many { queries, max_answer_bytes }, ReadReply::Many(reply), answers)
     }
 
     /// Waits until this node's state machine has applied every write that was acknowledged, on any node,
@@ -294,7 +294,8 @@ impl Group {
         let (deliver, result) = oneshot::channel();
         let inspection = Inspection::new(move |machine| drop(deliver.send(inspect(machine))));
         let read = if read == Read::Lease { Read::Linearizable } else { read };
-        self.run_inspection(read, inspection, result)
+        let (reply, done) = oneshot::channel();
+        inspected(self.ask_for_client(read, Query::Inspect(inspection), ReadReply::Slot(reply), done), result)
     }
 
     pub(super) fn run_inspection<T: Send>(
@@ -304,10 +305,31 @@ impl Group {
         result: oneshot::Receiver<T>,
     ) -> impl Future<Output = Result<T, ReadError>> + Send + use<T> {
         let (reply, done) = oneshot::channel();
-        let done = self.ask(read, Query::Inspect(inspection), ReadReply::Slot(reply), done);
+        inspected(self.ask(read, Query::Inspect(inspection), ReadReply::Slot(reply), done), result)
+    }
+
+    /// Like [`ask`](Self::ask), but a stale read may have to wait until the replica has caught up.
+    fn ask_for_client<T: Send>(
+        &self,
+        read: Read,
+        query: Query,
+        reply: ReadReply,
+        answer: oneshot::Receiver<Result<T, ReadError>>,
+    ) -> impl Future<Output = Result<T, ReadError>> + Send + use<T> {
+        let mut submission = None;
+        if self.must_catch_up(read) {
+            let group = self.clone();
+            submission = Some(Box::pin(async move {
+                group.confirm_caught_up().await.map(|()| group.submit_read(read, query, reply))
+            }));
+        } else {
+            self.submit_read(read, query, reply);
+        }
         async move {
-            done.await?;
-            result.await.map_err(|_| ReadError::Failed("the closure did not run".into()))
+            if let Some(submission) = submission {
+                submission.await?;
+            }
+            answer.await.unwrap_or_else(runtime_ended)
         }
     }
 
@@ -668,4 +690,12 @@ impl fmt::Debug for Group {
 #[cold]
 fn runtime_ended<T>(_: oneshot::error::RecvError) -> Result<T, ReadError> {
     Err(ReadError::Stopped("the node's runtime has ended".into()))
+}
+
+async fn inspected<T>(
+    done: impl Future<Output = Result<Slot, ReadError>>,
+    result: oneshot::Receiver<T>,
+) -> Result<T, ReadError> {
+    done.await?;
+    result.await.map_err(|_| ReadError::Failed("the closure did not run".into()))
 }

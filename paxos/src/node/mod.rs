@@ -30,6 +30,7 @@
 mod admission;
 mod awaiting;
 mod builder;
+mod catching_up;
 mod changing;
 mod clock;
 mod cluster_clock;

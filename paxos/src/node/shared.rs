@@ -73,6 +73,8 @@ pub(super) struct Shared {
     pub(super) is_suspended: AtomicBool,
     /// See `GroupExt::admit_requests_while`.
     pub(super) admits_clients: OnceLock<Arc<AtomicBool>>,
+    /// See `GroupExt::catch_up_before_stale_reads`.
+    pub(super) may_be_behind: AtomicBool,
     /// Whether the machine has state that only a checkpoint keeps through a restart.
     pub(super) needs_final_checkpoint: AtomicBool,
     pub(super) recovered_upto: Slot,

@@ -733,6 +733,7 @@ impl Node {
             listed: OnceLock::new(),
             comparison: watch::Sender::new(None),
             is_suspended: AtomicBool::new(false),
+            may_be_behind: AtomicBool::new(false),
             admits_clients: OnceLock::new(),
             needs_final_checkpoint: AtomicBool::new(false),
             recovered_upto: status.replica.last,

@@ -4,6 +4,7 @@
 //! | type | role |
 //! |---|---|
 //! | [`Handle`] | Sends commands and queries. It is the same type in a node, in another process and in tests. |
+//! | [`Pipeline`] | Sends the requests of one connection through a `Handle`, in order. |
 //! | [`Watch`] | Follows the answer to a query through a `Handle`. |
 //! | [`Feed`] | Follows the executed commands through a `Handle`. |
 //! | [`Machine`] | The service's state, ready to be replicated. |
@@ -94,10 +95,11 @@ pub use self::{
         endpoint::{Cursor, Endpoint},
         feed::{Change, Feed, FeedError},
         handle::Handle,
+        pipeline::{Pipeline, PipelineError, Response, Responses},
         watch::Watch,
     },
     error::Error,
-    machine::{Machine, format::payload, history::Position, idempotency::IdempotencyKey},
+    machine::{Machine, format::payload, idempotency::IdempotencyKey, position::Position},
     replica::{Origin, Replica},
 };
 #[doc(inline)]

@@ -20,6 +20,9 @@ use crate::{
 /// Precedes the command of a timer that release 0.2.4 has logged. No service can decode this CBOR array.
 pub(crate) const IF_DUE: &[u8] = b"\x82\xf3";
 
+/// The type of [`Service::FEED_FILTER`].
+pub type FeedFilter<C> = Option<fn(C) -> Option<C>>;
+
 /// The types that a service and its callers exchange: all that a [`Handle`](crate::service::Handle) needs to know.
 ///
 /// Every [`TypedStateMachine`] is a `Service`. For state that is not `Clone + Serialize`, such as a database,
@@ -48,6 +51,10 @@ pub trait Service: 'static {
     /// How many bytes of recent commands and replies each replica retains for a [`Feed`](crate::service::Feed). They
     /// are part of its snapshots. Raise [`VERSION`](Self::VERSION) in the release that first sets this.
     const FEED_BYTES: usize = 0;
+
+    /// What the feed retains of a command: the command, a smaller one in its place, or nothing. Without a filter, it retains all.
+    /// The function must be deterministic. Raise [`VERSION`](Self::VERSION) in a release that changes it.
+    const FEED_FILTER: FeedFilter<Self::Command> = None;
 
     /// The first [version](Self::VERSION) that can apply `command`. The command is rejected until all members
     /// run that version.
@@ -81,6 +88,7 @@ impl<M: TypedStateMachine> Service for M {
 
     const VERSION: u32 = <M as TypedStateMachine>::VERSION;
     const FEED_BYTES: usize = <M as TypedStateMachine>::FEED_BYTES;
+    const FEED_FILTER: FeedFilter<M::Command> = <M as TypedStateMachine>::FEED_FILTER;
 
     fn version_of(command: &Self::Command) -> u32 {
         <M as TypedStateMachine>::version_of(command)

@@ -23,6 +23,7 @@ use crate::{
     interruptions::Interruption,
     journal::{Command, Query, TTL},
     oracle,
+    pipelines::pipelines,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +32,7 @@ pub(crate) enum Episode {
     Upgrade,
     InvalidCalls,
     Batches(Batches),
+    Pipelines,
     /// By this factor.
     Overload(u32),
     CutOff,
@@ -72,6 +74,7 @@ impl Episode {
             13..=15 => Self::WrongState(Divergence::Outvoted),
             16..=19 => Self::WrongState(random.choice(Divergence::ALL).unwrap()),
             20..=22 => Self::Interrupted(Interruption::draw(random)),
+            23 => Self::Pipelines,
             _ => Self::Faults,
         }
     }
@@ -83,6 +86,7 @@ impl Episode {
             Self::Upgrade => upgrade(cluster, shard).await,
             Self::InvalidCalls => invalid_calls(cluster, shard).await,
             Self::Batches(kind) => kind.run(cluster, shard).await,
+            Self::Pipelines => pipelines(cluster, shard).await,
             Self::Overload(factor) => overload(cluster, shard, factor).await,
             Self::CutOff => cut_off(cluster, shard).await,
             Self::Crowd => crowd(cluster, shard).await,

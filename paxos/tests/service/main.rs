@@ -10,6 +10,7 @@
 //! | `right_state` | which replicas have the right state |
 //! | `faults`, `divergence`, `disputes`, `interruptions`, `episodes` | the faults, each with the promise that must hold under it |
 //! | `batches` | what each call keeps in a batch of many |
+//! | `pipelines` | their order, holes and fences during faults |
 //!
 //! A seed chooses the kind of state, sharding and the settings. It gives the same run each time under `.ci/test`, which can
 //! seed tokio. `PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_episodes` searches further seeds, and a failure
@@ -27,6 +28,7 @@ mod interruptions;
 mod journal;
 mod on_disk;
 mod oracle;
+mod pipelines;
 mod right_state;
 
 use std::{thread, time::Duration};
@@ -177,6 +179,12 @@ fn small_calls_do_not_wait_for_a_large_one_behind_them() {
 #[ignore = "slow"]
 fn no_call_waits_for_a_batch_to_fill() {
     search_with(&[Episode::Batches(Batches::Unfilled)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn pipelines_keep_their_order_and_fences_without_holes() {
+    search_with(&[Episode::Pipelines]);
 }
 
 #[test]

@@ -96,6 +96,10 @@ pub(crate) fn command(shard: u32, index: u64) -> Option<Command> {
     ORACLE.with_borrow(|oracle| Some(oracle.logs.get(&shard)?.get(index as usize)?.0.clone()))
 }
 
+pub(crate) fn log_length(shard: u32) -> u64 {
+    ORACLE.with_borrow(|oracle| oracle.logs.get(&shard).map_or(0, Vec::len) as u64)
+}
+
 pub(crate) fn check() {
     ORACLE.with_borrow(|oracle| {
         assert_eq!(oracle.violation, None);

@@ -3,14 +3,12 @@
 //! Run `cargo run -p paxos-server --example tickets -- demo`, then `echo invoice | nc -N 127.0.0.1 7301`. The other nodes use
 //! the next ports.
 
-use std::{collections::BTreeMap, error::Error, time::Duration};
+use std::{collections::BTreeMap, error::Error};
 
-use futures_util::StreamExt as _;
-use paxos::service::Replica;
-use paxos_server::Server;
-use paxos_server::net::{Accepted, ListenerSet};
-use paxos_server::node::Clients;
-use tokio::{io::AsyncWriteExt as _, task::JoinSet};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use paxos::service::{Replica, Response};
+use paxos_server::{Server, net::Connection};
+use tokio::io::AsyncWriteExt as _;
 use tokio_util::codec::{FramedRead, LinesCodec};
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -29,41 +27,32 @@ impl paxos::typed::TypedStateMachine for Tickets {
     fn query(&self, (): ()) {}
 }
 
-const MAX_CONNECTIONS: usize = 500;
-
-async fn accept(listeners: ListenerSet, clients: Clients<Replica<Tickets>>) {
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            accepted = listeners.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((client, _)) => drop(connections.spawn(answer(client, clients.clone()))),
-                // The process may be out of file descriptors.
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-            },
-            Some(_) = connections.join_next() => {}
-            () = clients.draining() => break,
-        }
-    }
-    connections.join_all().await;
-}
-
 type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
-async fn answer(client: Box<dyn Accepted>, clients: Clients<Replica<Tickets>>) -> Outcome {
-    let tickets = clients.loaded().await.ok_or("the node has stopped")?.handle();
-    let mut lines = FramedRead::new(client.establish().await?, LinesCodec::new_with_max_length(100));
-    loop {
-        let line = tokio::select! {
-            line = lines.next() => line,
-            () = clients.draining() => None,
-        };
-        let Some(name) = line else { return Ok(()) };
-        let reply = match tickets.call(&name?).await {
-            Ok(number) => format!("{number}\n"),
-            Err(error) => format!("error: {error}\n"),
-        };
-        lines.get_mut().write_all(reply.as_bytes()).await?;
+/// A client may send many names without waiting. After a failure, it gets an error, and the connection ends.
+async fn answer(replica: Replica<Tickets>, connection: Connection) -> Outcome {
+    let draining = connection.draining();
+    let (input, mut output) = tokio::io::split(connection);
+    let mut names = FramedRead::new(input, LinesCodec::new_with_max_length(100)).take_until(draining);
+    let (mut pipeline, mut responses) = replica.handle().pipeline();
+    let submit = async move {
+        while let Some(name) = names.try_next().await? {
+            pipeline.call((), &name).await?;
+        }
+        Outcome::Ok(())
+    };
+    let reply = async {
+        while let Some((_, Response::Reply((), number))) = responses.next().await? {
+            output.write_all(format!("{number}\n").as_bytes()).await?;
+        }
+        Outcome::Ok(())
+    };
+    // A bad line ends only `submit`, so that the lines before it get their replies.
+    let outcome = tokio::try_join!(async { Ok(submit.await) }, reply).and_then(|(submitted, ())| submitted);
+    if let Err(error) = &outcome {
+        output.write_all(format!("error: {error}\n").as_bytes()).await?;
     }
+    outcome
 }
 
 #[derive(clap::Args)]
@@ -76,8 +65,7 @@ struct Flags {
 fn main() -> std::process::ExitCode {
     let server = Server::in_memory("tickets", Tickets::default()).flags(|server, Flags { lines }| {
         server.listen(move |ports| {
-            let port = ports.bind("--lines", &lines)?;
-            ports.serve("clients", Duration::from_secs(5), |clients| accept(port.listeners, clients));
+            ports.accept("clients", ports.bind("--lines", &lines)?, answer);
             Ok(())
         })
     });

@@ -159,6 +159,10 @@ pub struct ServerManual;
 pub struct ExtendingManual;
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../book/library/sessions.md")]
+pub struct SessionsManual;
+
+#[cfg(doctest)]
 #[doc = include_str!("../../../book/library/sqlite.md")]
 pub struct SqliteManual;
 

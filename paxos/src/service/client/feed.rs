@@ -2,16 +2,20 @@
 
 use std::{collections::VecDeque, fmt, marker::PhantomData};
 
+use bytes::Bytes;
+
 use super::{
     handle::{Handle, endpoint},
     watch::Waiter,
 };
 use crate::{
+    node::Read,
     service::{
         error::{Error, rejected},
         machine::{
             format::Query,
-            history::{Page, Position, Record},
+            history::{Page, Record},
+            position::{Mark, Position},
         },
     },
     typed::{Service, decode_command, decode_reply, encode_query, is_undecoded},
@@ -24,7 +28,7 @@ use crate::{
 pub struct Feed<S> {
     waiter: Waiter,
     after: Position,
-    fetched: VecDeque<Record>,
+    fetched: VecDeque<(Position, Record)>,
     service: PhantomData<fn(S)>,
 }
 
@@ -64,7 +68,8 @@ impl<S: Service> Feed<S> {
 
     /// Follows the commands that are executed from now on.
     pub async fn from_end(handle: &Handle<S>) -> Result<Self, FeedError> {
-        Ok(Self::new(handle, Self::new(handle, Position::default()).fetch(None).await?.start))
+        let end = Self::new(handle, Position::default()).fetch(None).await?.start;
+        Ok(Self::new(handle, Position::new(end, 0)))
     }
 
     /// The place after the last change that was returned.
@@ -75,27 +80,75 @@ impl<S: Service> Feed<S> {
     /// Waits for the next change. Cancel safe.
     pub async fn next(&mut self) -> Result<Change<S>, FeedError> {
         loop {
-            while let Some(Record { position, command, reply }) = self.fetched.pop_front() {
-                self.after = position;
-                self.waiter.forget_answer();
-                if reply.as_ref().is_some_and(|reply| is_undecoded(reply)) {
-                    continue;
-                }
-                let undecodable = |_| FeedError::Undecodable(position);
-                let command = decode_command(&command).map_err(undecodable)?;
-                let reply = reply.map(|reply| decode_reply(&reply)).transpose().map_err(undecodable)?;
-                return Ok(Change { position, command, reply });
+            if let Some(change) = self.take(None)? {
+                return Ok(change);
             }
-            self.fetched =
-                self.fetch(Some(self.after)).await.inspect_err(|_| self.waiter.fail())?.records.into();
+            let page = self.fetch(Some(self.after.mark())).await;
+            self.fetched = page.inspect_err(|_| self.waiter.fail())?.into_changes();
         }
     }
 
-    async fn fetch(&mut self, after: Option<Position>) -> Result<Page, FeedError> {
+    /// Returns the next change that is not after `end`, without waiting for new ones. After the last, the feed is at `end`.
+    /// Cancel safe.
+    pub(super) async fn next_until(&mut self, end: Position) -> Result<Option<Change<S>>, FeedError> {
+        loop {
+            if let Some(change) = self.take(Some(end))? {
+                return Ok(Some(change));
+            }
+            // A position names the feed's last command before it.
+            if end <= self.after
+                || end.mark().command == self.after.mark().command
+                || !self.fetched.is_empty()
+            {
+                // A request for the changes after the old place has the same result.
+                self.after = self.after.max(end);
+                return Ok(None);
+            }
+            let query = Self::query(Some(self.after.mark()))?;
+            let answer = self.waiter.endpoint().query(Read::at_least(end), query).await?;
+            self.fetched = self.page(&answer)?.into_changes();
+            if self.fetched.is_empty() {
+                return Err(FeedError::Gap(self.after));
+            }
+        }
+    }
+
+    /// A linearizable read that returns nothing.
+    pub(super) async fn confirm_leader(&mut self) -> Result<(), Error> {
+        self.waiter.endpoint().query(Read::Linearizable, Self::query(None)?).await.map(drop)
+    }
+
+    /// The next of the fetched changes, unless it is after `end`.
+    fn take(&mut self, end: Option<Position>) -> Result<Option<Change<S>>, FeedError> {
+        while let Some((position, Record { command, reply, .. })) =
+            self.fetched.pop_front_if(|(position, _)| end.is_none_or(|end| *position <= end))
+        {
+            self.after = position;
+            self.waiter.forget_query();
+            if reply.as_ref().is_some_and(|reply| is_undecoded(reply)) {
+                continue;
+            }
+            let undecodable = |_| FeedError::Undecodable(position);
+            let command = decode_command(&command).map_err(undecodable)?;
+            let reply = reply.map(|reply| decode_reply(&reply)).transpose().map_err(undecodable)?;
+            return Ok(Some(Change { position, command, reply }));
+        }
+        Ok(None)
+    }
+
+    async fn fetch(&mut self, after: Option<Mark>) -> Result<Page, FeedError> {
+        let answer = self.waiter.next(Self::query(after)?).await?;
+        self.page(&answer)
+    }
+
+    fn query(after: Option<Mark>) -> Result<Bytes, Error> {
         Handle::<S>::require_feed()?;
-        let answer = self.waiter.next(Query::Feed(&encode_query(&after).map_err(rejected)?).encode()).await?;
+        Ok(Query::Feed(&encode_query(&after).map_err(rejected)?).encode())
+    }
+
+    fn page(&self, answer: &[u8]) -> Result<Page, FeedError> {
         let is_older = |_| Error::Unavailable("the node runs a release without the feed".into());
-        decode_reply::<Option<Page>>(&answer).map_err(is_older)?.ok_or(FeedError::Gap(self.after))
+        decode_reply::<Option<Page>>(answer).map_err(is_older)?.ok_or(FeedError::Gap(self.after))
     }
 }
 

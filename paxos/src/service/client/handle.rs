@@ -13,9 +13,9 @@ use crate::{
     service::{
         error::{Error, decode_answer, rejected},
         machine::{
-            format::Query,
-            history::Position,
+            format::{Query, split_positioned},
             idempotency::{IdempotencyKey, Refusal},
+            position::Position,
         },
     },
     support::{small_bytes::SmallBytes, unwind::caught},
@@ -27,19 +27,19 @@ use crate::{
 /// In a node, get one from [`Replica::handle`](crate::service::Replica::handle), and in another process from
 /// `paxos_transports::client::connect`. Clones are cheap, and any number of requests may run concurrently.
 pub struct Handle<S> {
-    route: Arc<Route>,
+    pub(super) route: Arc<Route>,
     service: PhantomData<fn(S)>,
 }
 
-struct Route {
-    endpoint: Arc<dyn Endpoint>,
+pub(super) struct Route {
+    pub(super) endpoint: Arc<dyn Endpoint>,
     /// That of a replica on this node, which need not decode a command again to find its version.
     session: Option<Arc<Session>>,
 }
 
 impl Route {
     #[inline]
-    fn submit(&self, command: SmallBytes, version: u32) -> Result<Pending<'_>, Error> {
+    pub(super) fn submit(&self, command: SmallBytes, version: u32) -> Result<Pending<'_>, Error> {
         match &self.session {
             Some(session) => session.submit(command, version),
             None => Ok(Pending::Other(self.endpoint.call(command.into()))),
@@ -67,8 +67,8 @@ impl<S: Service> Handle<S> {
     /// The command is retried through elections and crashes, by default for 10 s. If the future is dropped, the
     /// command may still be executed.
     ///
-    /// The future's first poll *submits* the call. The calls of a handle and its clones are applied in that order, also
-    /// those that are dropped or time out. A call that fails does not stop the later ones.
+    /// Concurrent calls are independent: one may be executed although an earlier one fails, and a query may miss a call that has
+    /// not returned. Those that are executed keep the order of their first polls. For more, use a [pipeline](Self::pipeline).
     pub fn call(
         &self,
         command: &S::Command,
@@ -112,7 +112,7 @@ impl<S: Service> Handle<S> {
     }
 
     /// Also returns the version that the command needs.
-    fn encode(command: &S::Command) -> Result<(SmallBytes, u32), Error> {
+    pub(super) fn encode(command: &S::Command) -> Result<(SmallBytes, u32), Error> {
         let (bytes, decoded) = check_command(command).map_err(rejected)?;
         Ok((
             bytes,
@@ -120,7 +120,7 @@ impl<S: Service> Handle<S> {
         ))
     }
 
-    fn decode(reply: &[u8]) -> Result<S::Reply, Error> {
+    pub(super) fn decode(reply: &[u8]) -> Result<S::Reply, Error> {
         decode_reply(reply).map_err(|error| match error {
             TypedError::Propose(ProposeError::ReplyLost(_)) => Error::ReplyLost,
             error => rejected(error),
@@ -157,7 +157,7 @@ impl<S: Service> Handle<S> {
             Self::require_feed()?;
             let answer = endpoint.query(Read::Linearizable, Query::Positioned(&query?).encode()).await?;
             let is_older = || Error::Unavailable("the node runs a release that returns no positions".into());
-            let (position, answer) = Position::split_off(&answer).ok_or_else(is_older)?;
+            let (position, answer) = split_positioned(&answer).ok_or_else(is_older)?;
             Ok((decode_answer(answer)?, position))
         }
     }

@@ -4,5 +4,6 @@ pub(crate) mod endpoint;
 pub(crate) mod feed;
 pub(crate) mod handle;
 pub(crate) mod leader_history;
+pub(crate) mod pipeline;
 pub(crate) mod session;
 pub(crate) mod watch;

@@ -77,10 +77,15 @@ impl Waiter {
     }
 
     /// Lets the next call return at once, as it must for another query.
-    pub(super) const fn forget_answer(&mut self) {
+    pub(super) fn forget_query(&mut self) {
+        self.request = None;
         if let Some(cursor) = &mut self.cursor {
             cursor.seen = None;
         }
+    }
+
+    pub(super) fn endpoint(&self) -> &dyn Endpoint {
+        &*self.endpoint
     }
 
     /// Starts again with a linearizable read, after a pause.
@@ -89,7 +94,7 @@ impl Waiter {
         self.retry_at = Some(Instant::now() + RETRY_DELAY);
     }
 
-    /// After a call that was cancelled, `query` must be the same.
+    /// After a call that was cancelled, `query` must be the same, unless it is [forgotten](Self::forget_query).
     pub(super) async fn next(&mut self, query: Bytes) -> Result<Bytes, Error> {
         if let Some(time) = self.retry_at {
             sleep_until(time).await;

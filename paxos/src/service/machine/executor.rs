@@ -1,6 +1,6 @@
 //! What a [`Machine`](crate::service::Machine) needs from a service's state, wherever that is.
 
-use std::{boxed::Box, vec::Vec};
+use std::{any::Any, boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Its queries, snapshots and digests are those of its [`StateMachine`], whose `apply` a `Machine` does not call.
-pub trait Executor: StateMachine {
+pub trait Executor: StateMachine + Any {
     /// Like `apply`, and pushes one reply per call. It gets a whole run, because a database commits that in one
     /// transaction.
     fn execute(&mut self, upto: Slot, calls: &[Call<'_>], replies: &mut Replies) -> Result<(), MachineError>;

@@ -11,6 +11,7 @@
 //! stamp   = 0x84 0xF2 0x1B time u64 0x1B seed u64
 //! payload = a command of the service, in CBOR
 //!         | a key, a command                             see `idempotency`
+//!         | a pipeline's header, a command               see `pipelines`
 //!         | nothing                                      cancels a call
 //!         | 0x82 0xF3, a command                         executed if it is due; logged by release 0.2.4
 //!         | 0xFF, ...                                    an executor's own, such as a migration
@@ -33,6 +34,7 @@
 //! | `\x83\xee\x1a` | a correction | `paxos/src/service/machine/format.rs` |
 //! | `\x84\xf2` | a stamp | `paxos/src/service/machine/format.rs` |
 //! | `\x85\xef\x1b` | an idempotency key | `paxos/src/service/machine/idempotency/key.rs` |
+//! | `\x86\xed\x1b` | a command of a pipeline | `paxos/src/service/machine/pipelines/wire.rs` |
 //! | `\xffbehavior` | the command that fixes the behavior of an empty database | `backends/src/sql/behavior.rs` |
 //! | `\xfffingerprint` | the command at which replicas hash their databases | `backends/src/sql/fingerprint.rs` |
 //! | `\xffinterpreter` | a command that switches or confirms the interpreter's version | `paxos/src/state_machine/interpreter.rs` |
@@ -40,16 +42,21 @@
 //! | `\xffversion` | the command that records the version of SQLite | `backends/src/sql/version.rs` |
 //! | `\xffF` | a query of the feed | `paxos/src/service/machine/format.rs` |
 //! | `\xffP` | a query, and its answer, with the feed's position | `paxos/src/service/machine/format.rs` |
+//! | `\xffQ` | the queries of a pipeline, and their answers | `paxos/src/service/machine/pipelines/wire.rs` |
 //! | `\xffT` | the query for the next timer | `paxos/src/service/machine/format.rs` |
 //!
-//! In place of a reply, 0xFF and one more byte are the `Refusal` of an idempotency key. An entry's first byte, from 0 to 3,
-//! belongs to `sessions`.
+//! In place of a reply, 0xFF and one more byte are the `Refusal` of an idempotency key, or a pipeline's `Verdict`. An entry's
+//! first byte, from 0 to 3, belongs to `sessions`.
 
 use std::{format, time::UNIX_EPOCH, vec::Vec};
 
 use bytes::{Buf as _, BufMut, Bytes};
 
-use super::idempotency::Keyed;
+use super::{
+    idempotency::Keyed,
+    pipelines::wire::{Header, QUERIES},
+    position::{Mark, Position},
+};
 use crate::{
     sessions::{BARE, Call, Command},
     state_machine::QueryError,
@@ -63,7 +70,7 @@ const CORRECTION: &[u8] = b"\x83\xee\x1a";
 /// Precedes a `u64` in CBOR.
 const WORD: u8 = 0x1b;
 const FEED: &[u8] = b"\xffF";
-pub(super) const POSITIONED: &[u8] = b"\xffP";
+const POSITIONED: &[u8] = b"\xffP";
 const TIMER: &[u8] = b"\xffT";
 
 #[derive(Clone, Copy, Debug)]
@@ -168,6 +175,8 @@ pub(crate) enum Query<'a> {
     Positioned(&'a [u8]),
     /// In CBOR, the position to continue after, or null for the end. The answer is a `Page`.
     Feed(&'a [u8]),
+    /// Several queries of the service; see `pipelines`.
+    Batch(&'a [u8]),
     /// The answer is a [`Timer`].
     Timer,
 }
@@ -177,6 +186,7 @@ impl<'a> Query<'a> {
         match query.split_at_checked(2) {
             Some((POSITIONED, own)) => Self::Positioned(own),
             Some((FEED, after)) => Self::Feed(after),
+            Some((QUERIES, queries)) => Self::Batch(queries),
             Some((TIMER, [])) => Self::Timer,
             _ => Self::Own(query),
         }
@@ -187,9 +197,24 @@ impl<'a> Query<'a> {
             Self::Own(own) => Bytes::copy_from_slice(own),
             Self::Positioned(own) => [POSITIONED, own].concat().into(),
             Self::Feed(after) => [FEED, after].concat().into(),
+            Self::Batch(queries) => [QUERIES, queries].concat().into(),
             Self::Timer => TIMER.into(),
         }
     }
+}
+
+/// The answer to a [`Query::Positioned`].
+pub(super) fn positioned(end: Mark, answer: &[u8]) -> Bytes {
+    let mut bytes = Vec::with_capacity(POSITIONED.len() + Mark::BYTES + answer.len());
+    bytes.put_slice(POSITIONED);
+    end.put(&mut bytes);
+    bytes.put_slice(answer);
+    bytes.into()
+}
+
+pub(crate) fn split_positioned(answer: &[u8]) -> Option<(Position, &[u8])> {
+    let mut rest = answer.strip_prefix(POSITIONED)?;
+    Some((Position::new(Mark::take(&mut rest)?, 0), rest))
 }
 
 /// A service's next command and its time. Without one, the answer is empty.
@@ -257,8 +282,14 @@ pub(crate) fn correction_after(uptime: Uptime, version: u32, time_ms: u64) -> By
 /// The service's own command within a log command, if it has one.
 #[inline]
 pub fn payload(command: &[u8]) -> Option<&[u8]> {
-    Some(unconditional(Keyed::strip(Entry::parse(command).body()?.payload)))
+    Some(unconditional(unwrapped(Entry::parse(command).body()?.payload)))
         .filter(|payload| !payload.is_empty())
+}
+
+/// A call's payload without its pipeline's header or its key.
+#[inline]
+pub(crate) fn unwrapped(payload: &[u8]) -> &[u8] {
+    Header::split(payload).map_or_else(|| Keyed::strip(payload), |(_, command)| command)
 }
 
 #[inline]

@@ -1,14 +1,13 @@
 //! The recent commands that a replica retains for [feeds](crate::service::Feed), and the query that returns them.
 
-use std::{collections::VecDeque, convert::Infallible, fmt, str::FromStr, sync::Arc, vec::Vec};
+use std::{collections::VecDeque, convert::Infallible, sync::Arc, vec::Vec};
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::format::POSITIONED;
+use super::position::{Mark, Position};
 use crate::{
-    service::error::Error,
     typed::{Dispatcher, Service},
     types::Slot,
 };
@@ -19,47 +18,9 @@ const MAX_REPLY_BYTES: usize = 4 << 20;
 /// About what a record takes in addition to its content.
 const RECORD_BYTES: usize = 128;
 
-/// A place in the [`Feed`](crate::service::Feed) of one group, which is the same on all nodes. Store it with `serde` or as
-/// text. The default is before the first command.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Position {
-    slot: Slot,
-    /// Identifies the command before it, which distinguishes the histories before and after a restore; 0 at the start.
-    command: u64,
-}
-
-impl Position {
-    pub(super) fn prepend_to(self, answer: &[u8]) -> Bytes {
-        [POSITIONED, &self.slot.0.to_le_bytes(), &self.command.to_le_bytes(), answer].concat().into()
-    }
-
-    pub(crate) fn split_off(answer: &[u8]) -> Option<(Self, &[u8])> {
-        let mut rest = answer.strip_prefix(POSITIONED)?;
-        Some((Self { slot: Slot(rest.try_get_u64_le().ok()?), command: rest.try_get_u64_le().ok()? }, rest))
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{:x}", self.slot, self.command)
-    }
-}
-
-impl FromStr for Position {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        let parse = |(slot, command): (&str, &str)| {
-            Some(Self { slot: Slot(slot.parse().ok()?), command: u64::from_str_radix(command, 16).ok()? })
-        };
-        let invalid = || Error::Rejected("invalid feed position; expected one such as 811-5e1f0c".into());
-        text.trim().split_once('-').and_then(parse).ok_or_else(invalid)
-    }
-}
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
-    pub(crate) position: Position,
+    pub(crate) position: Mark,
     pub(crate) command: ByteBuf,
     pub(crate) reply: Option<ByteBuf>,
 }
@@ -73,20 +34,35 @@ impl Record {
 /// Consecutive records, and the position before them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Page {
-    pub(crate) start: Position,
+    pub(crate) start: Mark,
     pub(crate) records: Vec<Record>,
+    /// How many records of the last slot did not fit. Release 0.2.6 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) omitted: Option<usize>,
 }
 
 impl Page {
     /// What a service without a feed stores. Every release discards a history that ends after its snapshot.
     pub(super) const NONE: Self =
-        Self { start: Position { slot: Slot(u64::MAX), command: 0 }, records: Vec::new() };
+        Self { start: Mark { slot: Slot(u64::MAX), command: 0 }, records: Vec::new(), omitted: None };
+
+    pub(crate) fn into_changes(self) -> VecDeque<(Position, Record)> {
+        let mut changes = VecDeque::with_capacity(self.records.len());
+        let mut following = self.omitted.unwrap_or(0);
+        for record in self.records.into_iter().rev() {
+            if let Some((_, Record { position: next, .. })) = changes.front() {
+                following = if next.slot == record.position.slot { following + 1 } else { 0 };
+            }
+            changes.push_front((Position::new(record.position, following), record));
+        }
+        changes
+    }
 }
 
 /// Cheap to clone, for a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
-    start: Position,
+    start: Mark,
     records: VecDeque<Arc<Record>>,
     bytes: usize,
 }
@@ -95,17 +71,17 @@ pub(super) struct History {
 impl Service for History {
     type Command = ();
     type Reply = ();
-    type Query = Option<Position>;
+    type Query = Option<Mark>;
     type Answer = Option<Page>;
 }
 
 impl History {
     /// For a machine that is loaded with the state at `slot`. The slots of a restored group may start over.
     pub(super) fn at(slot: Slot, stored: Option<Page>) -> Self {
-        let mut history = Self { start: Position { slot, command: 0 }, ..Self::default() };
+        let mut history = Self { start: Mark { slot, command: 0 }, ..Self::default() };
         let is_earlier =
             |page: &Page| page.records.last().map_or(page.start, |last| last.position).slot <= slot;
-        if let Some(Page { start, records }) = stored.filter(is_earlier) {
+        if let Some(Page { start, records, .. }) = stored.filter(is_earlier) {
             history.start = start;
             records.into_iter().for_each(|record| history.push(record, usize::MAX));
         }
@@ -120,7 +96,7 @@ impl History {
         reply: Option<&[u8]>,
         capacity: usize,
     ) {
-        let position = Position { slot, command: id.max(1) };
+        let position = Mark { slot, command: id.max(1) };
         let reply = reply.filter(|reply| reply.len() <= MAX_REPLY_BYTES).map(ByteBuf::from);
         self.push(Record { position, command: ByteBuf::from(command), reply }, capacity);
     }
@@ -136,37 +112,53 @@ impl History {
         }
     }
 
-    pub(super) fn end(&self) -> Position {
+    /// The place after the commands so far, of which the last is in `slot`.
+    pub(super) fn end(&self, slot: Slot) -> Mark {
+        Mark { slot, ..self.last() }
+    }
+
+    /// The place after the last command that was added.
+    pub(super) fn last(&self) -> Mark {
         self.records.back().map_or(self.start, |last| last.position)
     }
 
     pub(super) fn into_page(self) -> Page {
-        Page { start: self.start, records: self.records.into_iter().map(Arc::unwrap_or_clone).collect() }
+        let records = self.records.into_iter().map(Arc::unwrap_or_clone).collect();
+        Page { start: self.start, records, omitted: None }
     }
 
-    pub(crate) fn query(&self, after: &[u8]) -> Bytes {
-        let Ok(answer) = Dispatcher::<Self>::query(after, |after| Ok::<_, Infallible>(self.page(after)));
+    /// `None` in the query stands for `end`.
+    pub(crate) fn query(&self, after: &[u8], end: Mark, applied: Slot) -> Bytes {
+        let page = |after: Option<Mark>| Ok::<_, Infallible>(self.page(after.unwrap_or(end), applied));
+        let Ok(answer) = Dispatcher::<Self>::query(after, page);
         answer
     }
 
-    fn page(&self, after: Option<Position>) -> Option<Page> {
-        let start = after.unwrap_or_else(|| self.end());
-        let mut next = 0;
-        if start != self.start {
-            let first = self.records.partition_point(|record| record.position.slot < start.slot);
-            let mut of_slot =
-                self.records.range(first..).take_while(|record| record.position.slot == start.slot);
-            next = first + 1 + of_slot.position(|record| record.position == start)?;
+    /// The index of the first record after `mark`, which may be that of a command that was not added.
+    fn index_after(&self, mark: Mark) -> Option<usize> {
+        let first = self.records.partition_point(|record| record.position.slot < mark.slot);
+        let before = first.checked_sub(1).and_then(|index| self.records.get(index));
+        let before = before.map_or(self.start, |record| record.position);
+        if before.command == mark.command && before.slot <= mark.slot {
+            return Some(first);
         }
+        let mut of_slot = self.records.range(first..).take_while(|record| record.position.slot == mark.slot);
+        Some(first + 1 + of_slot.position(|record| record.position == mark)?)
+    }
+
+    fn page(&self, start: Mark, applied: Slot) -> Option<Page> {
+        let next = self.index_after(start).filter(|_| start.slot <= applied)?;
         let mut bytes = 0;
         let fits = |record: &&Arc<Record>| {
             let has_space = bytes < PAGE_BYTES;
             bytes += record.bytes();
             has_space
         };
-        Some(Page {
-            start,
-            records: self.records.range(next..).take_while(fits).map(|it| Record::clone(it)).collect(),
-        })
+        let records: Vec<_> =
+            self.records.range(next..).take_while(fits).map(|it| Record::clone(it)).collect();
+        let slot = records.last().map(|last| last.position.slot);
+        let rest = self.records.range(next + records.len()..);
+        let omitted = rest.take_while(|record| Some(record.position.slot) == slot).count();
+        Some(Page { start, records, omitted: (omitted > 0).then_some(omitted) })
     }
 }

@@ -6,8 +6,11 @@
 
 pub(crate) mod executor;
 pub(crate) mod format;
+mod frozen;
 pub(crate) mod history;
 pub(crate) mod idempotency;
+pub(crate) mod pipelines;
+pub(crate) mod position;
 pub(crate) mod published;
 mod reader;
 pub(crate) mod state;
@@ -18,9 +21,10 @@ pub(crate) mod versions;
 pub(crate) mod watchers;
 
 use std::{
+    any::Any,
+    borrow::Cow,
     boxed::Box,
-    fmt,
-    io::{self, Write},
+    fmt, io,
     marker::PhantomData,
     sync::{Arc, atomic::Ordering::Relaxed},
     vec::Vec,
@@ -32,8 +36,14 @@ use tokio::sync::watch;
 use self::{
     executor::{Executor, HandWritten},
     format::{Entry, Query, Timer},
-    history::{History, Page},
-    idempotency::{Admission, FrozenKeys, Keyed, Keys, Refusal},
+    frozen::{Frozen, Prefix},
+    history::History,
+    idempotency::{Admission, Keyed, Keys, Refusal},
+    pipelines::{
+        Pipelines,
+        wire::{self, Header, Verdict},
+    },
+    position::{Mark, Position},
     published::Published,
     reader::WithClock,
     state::State,
@@ -53,7 +63,8 @@ use crate::{
     },
     support::{splitmix::mix, unwind::lock},
     typed::{
-        Service, Typed, TypedStateMachine, call::Call, context, decode_command, fingerprint, is_executed,
+        Service, Typed, TypedStateMachine, call::Call, context, decode_command, encode_command, fingerprint,
+        is_executed,
     },
     types::{ProposalId, Slot},
 };
@@ -68,6 +79,7 @@ pub struct Machine<S> {
     replies: Replies,
     state: State,
     keys: Keys,
+    pipelines: Pipelines,
     /// Not part of the digest, because replicas may retain different parts of it.
     history: History,
     pub(crate) version: watch::Sender<u32>,
@@ -87,6 +99,13 @@ impl<S: TypedStateMachine> Machine<S> {
     pub fn new(state: S) -> Self {
         Self::of(Typed::new(state).profiled(), Limits::default())
     }
+
+    /// Runs `inspect` in the context of a query. `None` if the machine is not from [`new`](Self::new).
+    pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> Option<(T, Position)> {
+        let typed: &Typed<S> = (&*self.executor as &dyn Any).downcast_ref()?;
+        let result = context::with_query(self.published.clone(), || inspect(typed.state()));
+        Some((result, Position::new(self.end(), 0)))
+    }
 }
 
 /// A service whose machine decodes its commands with a [`Dispatcher`](crate::typed::Dispatcher).
@@ -104,6 +123,8 @@ struct Run<'a> {
     calls: Vec<Call<'a>>,
     /// The calls with an idempotency key, by ascending position.
     keyed: Vec<(usize, Admission)>,
+    /// Likewise those of pipelines.
+    pipelined: Vec<(usize, Verdict)>,
     /// The position of the timer's command, if this node's leader task awaits its result.
     timer: Option<(usize, Arc<Expected>)>,
 }
@@ -125,6 +146,7 @@ impl<S: Service> Machine<S> {
             replies: Replies::default(),
             state: State::default(),
             keys,
+            pipelines: Pipelines::default(),
             version: watch::Sender::new(0),
             #[cfg(feature = "testing")]
             observer: None,
@@ -145,7 +167,8 @@ impl<S: Service> Machine<S> {
         }
         self.ledger.begin(&mut *self.executor, upto, &skipped);
         let calls = Vec::with_capacity(commands.len());
-        let mut run = Run { upto, state: self.state, calls, keyed: Vec::new(), timer: None };
+        let mut run =
+            Run { upto, state: self.state, calls, keyed: Vec::new(), pipelined: Vec::new(), timer: None };
         for logged in commands {
             let entry = Entry::parse(&logged.payload);
             let before_ms = run.state.time_ms;
@@ -164,8 +187,14 @@ impl<S: Service> Machine<S> {
             {
                 run.timer = Some((run.calls.len(), expected));
             }
-            let (payload, keeps_reply) = Keyed::parse(payload)
-                .map_or((payload, false), |keyed| self.admit_key(&mut run, logged, &keyed));
+            let (payload, keeps_reply) = if let Some((header, command)) = Header::split(payload) {
+                let verdict = self.pipelines.admit(header);
+                run.pipelined.push((run.calls.len(), verdict));
+                (if verdict == Verdict::Executed { command } else { &[] }, false)
+            } else {
+                Keyed::parse(payload)
+                    .map_or((payload, false), |keyed| self.admit_key(&mut run, logged, &keyed))
+            };
             run.calls.push(Call {
                 logged,
                 payload,
@@ -234,19 +263,46 @@ impl<S: Service> Machine<S> {
         Ok(new)
     }
 
-    /// Adds a run to the feed.
-    fn record(&mut self, run: &Run<'_>, new: usize) {
-        for (call, reply) in with_replies(&run.calls, &self.replies, new) {
+    /// Adds a run to the feed. If it has calls of pipelines, returns the index and the mark of each call that was added.
+    fn record(&mut self, run: &Run<'_>, new: usize) -> Result<Vec<(usize, Mark)>, MachineError> {
+        let mut recorded = Vec::new();
+        for (index, (call, reply)) in with_replies(&run.calls, &self.replies, new).enumerate() {
             // Even if it was no longer due, because a replica that has lost the reply cannot know that.
             let payload = format::unconditional(call.payload);
             // The others are internal to the executor, like a migration, or were answered with an error and had no effect.
-            if reply.is_some_and(is_executed) || decode_command::<S::Command>(payload).is_ok() {
-                let ProposalId { node, incarnation, sequence } = call.logged.id;
-                let sequence = if planted::is(Bug::BatchHasOneFeedPosition) { 0 } else { sequence };
-                let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
-                self.history.add((call.logged.slot, id), payload, reply, S::FEED_BYTES);
+            if !reply.is_some_and(is_executed) && decode_command::<S::Command>(payload).is_err() {
+                continue;
+            }
+            let Some(command) = call.logged.track(|| Ok::<_, MachineError>(for_feed::<S>(payload)))? else {
+                continue;
+            };
+            let ProposalId { node, incarnation, sequence } = call.logged.id;
+            let sequence = if planted::is(Bug::BatchHasOneFeedPosition) { 0 } else { sequence };
+            let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
+            self.history.add((call.logged.slot, id), &command, reply, S::FEED_BYTES);
+            if !run.pipelined.is_empty() {
+                recorded.push((index, self.history.last()));
             }
         }
+        Ok(recorded)
+    }
+
+    /// Puts the verdict and the position in front of the reply to each call of a pipeline.
+    fn complete_pipelined(&mut self, run: &Run<'_>, new: usize, positions: &[Position]) {
+        let mut pipelined = run.pipelined.iter().peekable();
+        let mut revised = Replies::default();
+        for (index, ((_, reply), position)) in
+            with_replies(&run.calls, &self.replies, new).zip(positions).enumerate()
+        {
+            let verdict = pipelined.next_if(|(next, _)| *next == index).map(|(_, verdict)| *verdict);
+            revised.push_with(|bytes| {
+                verdict.inspect(|verdict| verdict.put(*position, bytes));
+                if verdict.is_none_or(|verdict| verdict == Verdict::Executed) {
+                    bytes.extend_from_slice(reply.unwrap_or_default());
+                }
+            });
+        }
+        self.replies = revised;
     }
 
     /// Stores the replies of a run under their keys, and gives each repeat the reply of its first call.
@@ -274,22 +330,42 @@ impl<S: Service> Machine<S> {
     fn freeze(&self, executor: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
         let history = (S::FEED_BYTES > 0).then(|| self.history.clone());
         let sessions = self.ledger.freeze(executor);
-        Box::new(Frozen { state: self.state, history, keys: self.keys.freeze(), sessions })
+        Box::new(Frozen {
+            state: self.state,
+            history,
+            keys: self.keys.freeze(),
+            pipelines: self.pipelines.clone(),
+            sessions,
+        })
     }
 
     fn salt(&self) -> Option<Salt> {
-        Some(Salt(self.ledger.salt(&*self.executor)?.0 ^ self.state.digest() ^ self.keys.digest()))
+        Some(Salt(
+            self.ledger.salt(&*self.executor)?.0
+                ^ self.state.digest()
+                ^ self.keys.digest()
+                ^ self.pipelines.digest(),
+        ))
     }
 
     fn with_clock(&self, reader: Arc<dyn ParallelReader>) -> Arc<dyn ParallelReader> {
         Arc::new(WithClock(reader, self.published.clone()))
     }
 
+    /// The position of the current state.
+    fn end(&self) -> Mark {
+        // Release 0.2.6 finds only the positions of the feed's commands.
+        if S::FEED_BYTES > 0 && S::FEED_FILTER.is_none() {
+            return self.history.last();
+        }
+        self.history.end(self.ledger.applied())
+    }
+
     /// Passes the service's own queries to `ask`.
     fn answer(
         &self,
         query: Bytes,
-        ask: impl FnOnce(Bytes) -> Result<Bytes, QueryError>,
+        ask: impl Fn(Bytes) -> Result<Bytes, QueryError>,
     ) -> Result<Bytes, QueryError> {
         let has_feed = S::FEED_BYTES > 0;
         #[cfg(feature = "testing")]
@@ -297,18 +373,24 @@ impl<S: Service> Machine<S> {
             |query| ask(query).inspect(|_| self.observer.iter().for_each(|observe| observe(self, None)));
         context::with_query(self.published.clone(), || match Query::parse(&query) {
             Query::Timer => Ok(self.executor.timer()?.map_or_default(Timer::encode)),
-            Query::Feed(after) if has_feed => Ok(self.history.query(after)),
+            Query::Feed(after) if has_feed => {
+                Ok(self.history.query(after, self.end(), self.ledger.applied()))
+            }
             Query::Positioned(own) if has_feed => {
-                Ok(self.history.end().prepend_to(&ask(query.slice_ref(own))?))
+                Ok(format::positioned(self.end(), &ask(query.slice_ref(own))?))
+            }
+            Query::Batch(queries) => {
+                wire::answer_queries(queries, self.end(), |own| ask(query.slice_ref(own)))
             }
             _ => ask(query),
         })
     }
 
     /// Continues from a snapshot or a checkpoint.
-    fn resume(&mut self, upto: Slot, state: State, history: Option<Page>, keys: Keys) {
+    fn resume(&mut self, upto: Slot, Prefix { state, history, keys, pipelines }: Prefix) {
         *lock(&self.published.key_usage) = keys.usage();
         self.keys = keys;
+        self.pipelines = pipelines;
         self.history = History::at(upto, history.filter(|_| S::FEED_BYTES > 0));
         self.install(state);
         self.published.watchers.reset();
@@ -316,10 +398,35 @@ impl<S: Service> Machine<S> {
 
     fn install(&mut self, state: State) {
         self.state = state;
+        self.published.has_pipelines.store(self.pipelines.digest() != 0, Relaxed);
         self.published.set_state(state);
         self.version.send_if_modified(|version| core::mem::replace(version, state.version) != state.version);
         self.applied.send_replace(self.ledger.applied());
     }
+}
+
+/// What the feed retains of a command that has been executed.
+#[inline]
+fn for_feed<S: Service>(command: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let Some(filter) = S::FEED_FILTER else { return Some(command.into()) };
+    let retained = filter(decode_command(command).ok()?)?;
+    Some(encode_command(&retained).map_or(command.into(), |retained| Vec::from(retained).into()))
+}
+
+/// The position after each of the calls, of which the feed has `recorded` some after the mark `before`.
+fn positions(calls: &[Call<'_>], before: Mark, mut recorded: &[(usize, Mark)]) -> Vec<Position> {
+    let mut command = before.command;
+    let position = |(index, call): (usize, &Call<'_>)| {
+        if let [(next, mark), rest @ ..] = recorded
+            && *next == index
+        {
+            command = mark.command;
+            recorded = rest;
+        }
+        let slot = call.logged.slot;
+        Position::new(Mark { slot, command }, recorded.partition_point(|(_, later)| later.slot <= slot))
+    };
+    calls.iter().enumerate().map(position).collect()
 }
 
 /// Pairs the calls with their replies, of which only the last `new` exist.
@@ -351,10 +458,12 @@ impl<S: Service> StateMachine for Machine<S> {
         let mut run = self.admit(chosen)?;
         let (executed, changed) = context::collect_changes(|| self.execute(&run));
         let new = executed?;
-        if S::FEED_BYTES > 0 {
-            self.record(&run, new);
-        }
+        let before = self.history.last();
+        let recorded = if S::FEED_BYTES > 0 { self.record(&run, new)? } else { Vec::new() };
         self.complete_keys(&mut run, new);
+        if !run.pipelined.is_empty() {
+            self.complete_pipelined(&run, new, &positions(&run.calls, before, &recorded));
+        }
         self.ledger.answer(run.upto, &mut self.replies, new, answers);
         if !chosen.commands.is_empty() {
             self.install(run.state);
@@ -374,7 +483,11 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn query_may_be_slow(&self, query: &[u8]) -> bool {
-        matches!(Query::parse(query), Query::Own(own) | Query::Positioned(own) if self.executor.query_may_be_slow(own))
+        match Query::parse(query) {
+            Query::Own(own) | Query::Positioned(own) => self.executor.query_may_be_slow(own),
+            Query::Batch(queries) => wire::parts(queries).any(|own| self.executor.query_may_be_slow(own)),
+            Query::Feed(_) | Query::Timer => false,
+        }
     }
 
     fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
@@ -394,10 +507,9 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (state, history, rest) = State::read(from, S::VERSION)?;
-        let (keys, mut rest) = Keys::read(rest).map_err(unreadable)?;
+        let (prefix, mut rest) = Prefix::read(from, S::VERSION)?;
         self.ledger.restore(&mut *self.executor, upto, &mut rest)?;
-        self.resume(upto, state, history, keys);
+        self.resume(upto, prefix);
         Ok(())
     }
 
@@ -480,12 +592,11 @@ impl<S: Service> Persistent for Machine<S> {
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (state, history, rest) = State::read(from, S::VERSION)?;
-        let (keys, mut rest) = Keys::read(rest).map_err(unreadable)?;
+        let (prefix, mut rest) = Prefix::read(from, S::VERSION)?;
         self.ledger.reopen(&mut *self.executor, upto, &mut rest)?;
         // The ledger ignores a checkpoint that is ahead of the database.
         if self.ledger.applied() == upto {
-            self.resume(upto, state, history, keys);
+            self.resume(upto, prefix);
         }
         Ok(())
     }
@@ -494,24 +605,5 @@ impl<S: Service> Persistent for Machine<S> {
 impl<S> fmt::Debug for Machine<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Machine").field("state", &self.state).finish_non_exhaustive()
-    }
-}
-
-fn unreadable(error: io::Error) -> MachineError {
-    MachineError::new(std::format!("cannot read the snapshot: {error}"))
-}
-
-struct Frozen {
-    state: State,
-    history: Option<History>,
-    keys: FrozenKeys,
-    sessions: Box<dyn SnapshotSource>,
-}
-
-impl SnapshotSource for Frozen {
-    fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        self.state.write(self.history.map(History::into_page), to)?;
-        self.keys.write(to)?;
-        self.sessions.write_to(to)
     }
 }

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     format::{Entry, Uptime},
-    history::{Page, Position, Record},
+    history::{Page, Record},
+    position::Mark,
 };
 use crate::{
     planted::{self, Bug},
@@ -61,7 +62,7 @@ struct Continuity {
 /// Release 0.2.3 reads this as a [`Page`].
 #[derive(Serialize, Deserialize)]
 struct Extension {
-    start: Position,
+    start: Mark,
     records: Vec<Record>,
     #[serde(default)]
     continuity: Continuity,
@@ -194,7 +195,7 @@ impl State {
 
     pub(super) fn write(self, history: Option<Page>, to: &mut dyn Write) -> io::Result<()> {
         let Self { version: version @ 1.., time_ms, continuity } = self else { return Ok(()) };
-        let Page { start, records } = history.unwrap_or(Page::NONE);
+        let Page { start, records, .. } = history.unwrap_or(Page::NONE);
         let mut bytes = Vec::new();
         ciborium::into_writer(&Extension { start, records, continuity }, &mut bytes)
             .map_err(io::Error::other)?;
@@ -236,7 +237,7 @@ impl State {
                         MachineError::new(format!("cannot read the prefix of the snapshot: {error}"))
                     })?;
             state.continuity = continuity;
-            history = Some(Page { start, records });
+            history = Some(Page { start, records, omitted: None });
         }
         state.continuity.token = state.continuity.token.max(state.time_ms * TOKENS_PER_MILLISECOND);
         Ok((state, history, io::Cursor::new(Vec::new()).chain(from)))

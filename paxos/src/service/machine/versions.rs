@@ -13,9 +13,11 @@ const MAGIC: &[u8] = b"PSVC";
 /// Follows the version. Release 0.2.6 takes the first byte for support of idempotency keys, and the second for support of
 /// corrections of the time.
 const CAPABILITIES: &[u8] = &[1, 1];
+/// Follows those since release 0.3.0.
+const HAS_PIPELINES: &[u8] = &[1];
 
 pub(crate) fn announcement(version: u32) -> Bytes {
-    [MAGIC, &version.to_le_bytes(), CAPABILITIES].concat().into()
+    [MAGIC, &version.to_le_bytes(), CAPABILITIES, HAS_PIPELINES].concat().into()
 }
 
 /// Whether only a release before 0.2.6 announces `metadata`. A witness, or a node in plain `Sessions`, has no [`MAGIC`].
@@ -30,6 +32,11 @@ pub(crate) fn has_quorum_of_services(own: NodeId, members: &Membership, peers: &
         peers.iter().any(|peer| peer.node == node && peer.announced.as_deref().and_then(announced).is_some())
     };
     members.is_quorum(|voter: &Member| voter.node == own || voter.is_witness() || runs_service(voter.node))
+}
+
+/// Whether the node that announces `metadata` would halt at a command of a pipeline.
+pub(crate) fn lacks_pipelines(metadata: &[u8]) -> bool {
+    metadata.strip_prefix(MAGIC).is_some_and(|rest| rest.len() <= size_of::<u32>() + CAPABILITIES.len())
 }
 
 /// Later releases may append fields.

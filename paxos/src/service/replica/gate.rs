@@ -11,7 +11,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     error::ProposeError,
-    node::{ClusterClock, Group, Liveness, Moment},
+    node::{ClusterClock, Group, Liveness, Moment, PeerHealth},
     service::machine::{
         format::{Uptime, raise_after},
         published::Published,
@@ -155,13 +155,31 @@ impl Gate {
     /// Why a command with an idempotency key cannot be admitted. At version 0, a peer may run plain `Sessions`, and would
     /// halt at it.
     pub(super) fn refuse_keys(&self) -> Option<ProposeError> {
-        if self.is_active(1) {
+        (!self.is_active(1) && !self.has_quorum_of_services(&self.liveness.health())).then(|| self.cut_off())
+    }
+
+    /// Why a pipeline's command cannot be admitted. A node that has been down since this one started does not prevent it.
+    pub(super) fn refuse_pipelines(&self) -> Option<ProposeError> {
+        if self.published.has_pipelines.load(Relaxed) {
             return None;
         }
         let peers = self.liveness.health();
-        let has_quorum =
-            versions::has_quorum_of_services(self.group.node(), &self.membership.borrow(), &peers);
-        (!has_quorum).then(|| self.cut_off())
+        let is_older = |peer: &&PeerHealth| peer.announced.as_deref().is_some_and(versions::lacks_pipelines);
+        if let Some(PeerHealth { node, .. }) = peers.iter().find(is_older) {
+            return Some(ProposeError::Invalid(format!(
+                "a pipeline needs release 0.3.0 of the library on all nodes, but node {node} runs 0.2.6; upgrade or \
+                 remove it"
+            )));
+        }
+        let has_state =
+            |node| self.membership.borrow().member(node).is_some_and(|member| !member.is_witness());
+        let is_unheard =
+            |peer: &PeerHealth| peer.alive == Some(true) && peer.announced.is_none() && has_state(peer.node);
+        (peers.iter().any(is_unheard) || !self.has_quorum_of_services(&peers)).then(|| self.cut_off())
+    }
+
+    fn has_quorum_of_services(&self, peers: &[PeerHealth]) -> bool {
+        versions::has_quorum_of_services(self.group.node(), &self.membership.borrow(), peers)
     }
 
     /// The error of a node that lacks a leader, or the time.

@@ -25,6 +25,7 @@ use crate::{
         machine::{
             format::{STAMP_BYTES, put_stamped},
             idempotency::Keyed,
+            pipelines::wire::Header,
         },
     },
     sessions::{Call, Command, Link, Outcomes},
@@ -49,6 +50,7 @@ struct Batch<'a> {
     seeds: fastrand::Rng,
     buffer: BytesMut,
     key_error: OnceCell<Option<ProposeError>>,
+    pipeline_error: OnceCell<Option<ProposeError>>,
 }
 
 impl Intake {
@@ -122,6 +124,12 @@ impl Batch<'_> {
             *self.refused = Some((call, error.clone()));
             return Err(error.clone());
         }
+        if Header::split(payload).is_some()
+            && let Some(error) = self.pipeline_error.get_or_init(|| self.gate.refuse_pipelines())
+        {
+            // The later calls of its pipeline cannot overtake it, and no other call has to wait.
+            return Err(error.clone());
+        }
         let error = match self.time_ms {
             _ if needed > self.active_version => match self.gate.refuse_version(needed) {
                 error if planted::is(Bug::InvalidCallBlocksBatch) => error,
@@ -151,6 +159,7 @@ impl Link for Intake {
             time_ms: self.gate.time_ms(),
             seeds: fastrand::Rng::new(),
             key_error: OnceCell::new(),
+            pipeline_error: OnceCell::new(),
             buffer: BytesMut::with_capacity(
                 commands.iter().map(|command| command.max_bytes() + STAMP_BYTES).sum(),
             ),

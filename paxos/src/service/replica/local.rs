@@ -108,7 +108,7 @@ impl Endpoint for Local {
         let mut answer = attempt().await;
         // The group has waited for a leader, but only for as long as one election takes.
         while answer == Err(ReadError::Expired)
-            && !matches!(read, Read::Stale { .. })
+            && (!matches!(read, Read::Stale { .. }) || self.group.may_be_behind())
             && Instant::now() < deadline
         {
             sleep(RETRY_DELAY).await;

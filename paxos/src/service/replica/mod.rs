@@ -31,10 +31,12 @@ use crate::{
     planted::{self, Bug},
     service::{
         client::handle::Handle,
+        error::Error,
         machine::Machine,
         machine::{
-            format::{Query, Timer},
-            idempotency::Keyed,
+            format::{self, Query, Timer},
+            pipelines::wire::Header,
+            position::Position,
             published::Published,
             versions,
         },
@@ -42,7 +44,7 @@ use crate::{
     sessions::Link,
     state_machine::StateMachine,
     support::{opaque::Opaque, unwind::caught},
-    typed::{Service, decode_command, decode_query, topics::Topic},
+    typed::{Service, TypedStateMachine, decode_command, decode_query, topics::Topic},
     types::{GroupId, Membership, Slot},
 };
 
@@ -108,6 +110,7 @@ impl<S: Service> Replica<S> {
         let sender = Arc::downgrade(&machine.applied);
         let is_on_disk = machine.persistent().is_some();
         let group = origin.start(node, group, machine).await?;
+        group.catch_up_before_stale_reads();
         if is_on_disk && !planted::is(Bug::ShutdownWithoutCheckpoint) {
             group.require_final_checkpoint();
         }
@@ -156,7 +159,7 @@ impl<S: Service> Replica<S> {
         node.announce(announcement)
     }
 
-    /// A handle that sends its requests through this node.
+    /// A handle that sends its requests through this node. All are clones of one.
     pub fn handle(&self) -> Handle<S> {
         self.handle.clone()
     }
@@ -186,6 +189,19 @@ impl<S: Service> Replica<S> {
     /// log. It rises soon after all members have announced a newer one. From then on, an older node halts.
     pub fn version(&self) -> watch::Receiver<u32> {
         self.gate.active_version.clone()
+    }
+}
+
+impl<S: TypedStateMachine> Replica<S> {
+    /// Runs a closure on this node's state in memory, and returns its result with the state's position: a query that needs no
+    /// encoding, and is not retried. Commands wait while it runs.
+    pub async fn inspect<T: Send + 'static>(
+        &self,
+        read: Read,
+        inspect: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Result<(T, Position), Error> {
+        let inspected = self.group.inspect(read, |machine: &Machine<S>| machine.inspect(inspect)).await?;
+        inspected.ok_or_else(|| Error::Rejected("`inspect` needs a machine from `Machine::new`".into()))
     }
 }
 
@@ -251,9 +267,13 @@ fn spawn_tasks(
 /// A panic must not end the task that serves all calls of a client.
 fn version_of<S: Service>(command: &[u8]) -> Result<u32, String> {
     let version = caught("checking the command panicked", || {
-        // A key needs the time.
-        let least = Keyed::parse(command).is_some().into();
-        decode_command(Keyed::strip(command)).map(|command| S::version_of(&command).max(least))
+        if Header::split(command).is_some_and(|(header, _)| !header.is_call()) {
+            return Ok(1);
+        }
+        // A key needs the time, and a pipeline its table.
+        let own = format::unwrapped(command);
+        let least = (own.len() < command.len()).into();
+        decode_command(own).map(|command| S::version_of(&command).max(least))
     })?;
     version.map_err(|error| format!("{error}; this node runs version {}", S::VERSION))
 }

@@ -1,24 +1,22 @@
-//! A bounded pool of HTTP connections. When it is full, a new one replaces one that has no complete request, or else the
-//! oldest.
+//! Serves the connections of an HTTP port. One is protected in its [pool](Pool) while it has a complete request.
 
-use std::{collections::VecDeque, io, pin::pin, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use paxos_transports::internal::Evictable;
-use tokio::{sync::oneshot, task::JoinSet, time::timeout};
+use tokio::time::timeout;
 
 use super::{
     http1, http2,
     preface::Peeked,
-    session::{CLOSE_TIMEOUT, MAX_IDLE, Session},
-    site::{PoolEvent, Site},
+    session::{MAX_IDLE, Session},
+    site::Site,
 };
-use crate::net::{Accepted, Acceptor, Certificates, ListenerSet};
+use crate::net::{
+    Accepted, Acceptor, Certificates, ListenerSet,
+    pool::{Admitted, CLOSE_TIMEOUT, Pool},
+};
 
 /// The maximum number of open connections to the operators' port.
 pub const MAX_CONNECTIONS: usize = 64;
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-
-const KEEPALIVE_SECONDS: u64 = 300;
 
 const HTTP_NEEDS_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
     this port speaks TLS only: use https://\n";
@@ -43,56 +41,20 @@ impl Limits {
 
 /// Serves connections until `stopped` completes, then closes them gracefully.
 pub(crate) async fn serve(site: Arc<Site>, listeners: ListenerSet, limits: Limits, stopped: impl Future) {
-    let mut stopped = pin!(stopped);
-    let mut connections = JoinSet::new();
-    // Oldest first. A sender closes its connection, within the time that it sends.
-    let mut closers = VecDeque::new();
-    let idle = Evictable::default();
-    loop {
-        site.notify(PoolEvent::Open(connections.len()));
-        let accepted = tokio::select! {
-            biased;
-            _ = &mut stopped => break,
-            Some(_) = connections.join_next() => continue,
-            accepted = listeners.accept() => accepted,
-        };
-        let (incoming, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept an HTTP connection");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
-            }
-        };
-        if closers.len() >= limits.connections.min(2 * connections.len()) {
-            closers.retain(|closer: &oneshot::Sender<Duration>| !closer.is_closed());
-        }
-        while connections.len() >= limits.connections {
-            let evicted = tokio::select! {
-                biased;
-                _ = connections.join_next() => continue,
-                evicted = idle.evict() => evicted,
-            };
-            if evicted.is_some() || closers.pop_front().is_some() {
-                site.notify(PoolEvent::Evicted);
-            }
-            connections.join_next().await;
-        }
-        let (closer, closed) = oneshot::channel();
-        closers.push_back(closer);
-        connections.spawn(idle.add(peer.ip(), |ticket| {
-            let session =
-                Session { peer, site: Arc::clone(&site), ticket, closer: closed, drain: limits.drain };
-            serve_connection(incoming, session, limits.allows_http2)
-        }));
-    }
-    drop(listeners);
-    closers.into_iter().for_each(|closer| _ = closer.send(limits.drain));
-    while connections.join_next().await.is_some() {}
+    let Limits { connections: max_connections, drain, allows_http2 } = limits;
+    let serve = |Admitted { incoming, peer, ticket, closer }| {
+        serve_connection(
+            incoming,
+            Session { peer, site: Arc::clone(&site), ticket, closer, drain },
+            allows_http2,
+        )
+    };
+    Pool { name: "HTTP", listeners, max_connections, drain }
+        .run(stopped, |event| site.notify(event), serve)
+        .await;
 }
 
 async fn serve_connection(incoming: Box<dyn Accepted>, mut session: Session, allows_http2: bool) {
-    incoming.configure(KEEPALIVE_SECONDS);
     let open = async { timeout(MAX_IDLE, Peeked::read(incoming.establish().await?)).await? };
     let opened: io::Result<Peeked> = tokio::select! {
         biased;
@@ -123,7 +85,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        net::{Listeners, socket::listener_set},
+        net::{Listeners, pool::PoolEvent, socket::listener_set},
         platform::Startup,
     };
 

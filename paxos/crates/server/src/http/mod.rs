@@ -15,10 +15,11 @@ mod site;
 #[cfg(all(test, feature = "http2"))]
 mod tests;
 
-pub use self::{connections::MAX_CONNECTIONS, site::PoolEvent};
+pub use self::connections::MAX_CONNECTIONS;
 pub(crate) use self::{
     connections::{Limits, serve},
     login::require_password,
     responses::{has_flag, livez, metrics, overview, page, readyz},
     site::Site,
 };
+pub use crate::net::pool::PoolEvent;

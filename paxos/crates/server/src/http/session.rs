@@ -6,11 +6,10 @@ use paxos_transports::internal::Ticket;
 use tokio::sync::oneshot;
 
 use super::site::Site;
+pub(super) use crate::net::pool::CLOSE_TIMEOUT;
 
 /// How long a connection may stay open without a request.
 pub(super) const MAX_IDLE: Duration = Duration::from_mins(2);
-/// How long an evicted connection may take to finish its response.
-pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Session {
     pub(super) peer: SocketAddr,

@@ -12,17 +12,7 @@ use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::SetOnce;
 
-use crate::platform::Startup;
-
-/// A change in the connections of an HTTP port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum PoolEvent {
-    /// This many are open now.
-    Open(usize),
-    /// One was closed in favor of a newer one.
-    Evicted,
-}
+use crate::{net::pool::PoolEvent, platform::Startup};
 
 type Observer = Box<dyn Fn(PoolEvent) + Send + Sync>;
 

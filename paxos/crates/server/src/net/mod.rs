@@ -3,8 +3,10 @@
 pub(crate) mod address;
 #[cfg_attr(not(feature = "tls"), path = "no_certificates.rs")]
 mod certificates;
+pub(crate) mod connection;
 pub(crate) mod listener;
 pub(crate) mod login;
+pub(crate) mod pool;
 pub(crate) mod secret;
 pub(crate) mod socket;
 pub(crate) mod tls;
@@ -22,6 +24,7 @@ pub(crate) use self::{
 };
 pub use self::{
     certificates::{CertificateError, Certificates},
+    connection::Connection,
     listener::Acceptor,
     secret::{Secret, SecretError},
     socket::{Accepted, Duplex, ListenerKind, ListenerSet},

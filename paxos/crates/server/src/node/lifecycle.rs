@@ -19,7 +19,7 @@ use super::{
     joining,
     layout::Layout,
     monitor, peer_password,
-    ports::{Frontend, Port, Ports},
+    ports::{DRAIN_TIMEOUT, Frontend, IsReady, Port, Ports},
     renewal,
     routes::{self, Instance},
     self_check, sharding,
@@ -38,9 +38,6 @@ use crate::{
     state::{Event, Stage},
     tasks::Tasks,
 };
-
-/// Long enough for a call that has just begun to end its retries.
-pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
 
 const MAX_CLIENTS: u64 = 10_000;
 
@@ -99,7 +96,12 @@ impl Node<()> {
     pub(crate) fn start(definition: Definition<()>, config: Config) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             definition.check_settings(&config)?.iter().for_each(|warning| tracing::warn!("{warning}"));
-            let mut ports = Ports::new(config.platform(definition.program), config.certificates.clone());
+            let layout = definition.application.layout();
+            let storage = config.node.storage;
+            let pools = definition.extras.listeners.len() + usize::from(!definition.extras.routes.is_empty());
+            let limit = move || max_clients(&layout, storage, pools.max(1) as u64);
+            let mut ports =
+                Ports::new(config.platform(definition.program), config.certificates.clone(), limit);
             let started = Box::pin(Self::bind_and_load(definition, &config, &mut ports)).await;
             // After a failure, the ports are closed on return.
             for server in &ports.servers {
@@ -156,11 +158,8 @@ impl Node<()> {
         application.listen(ports)?;
         ports.offset = 0;
         let flags = [("--listen", config.listen.as_ref()), ("--tls-listen", config.tls_listen.as_ref())];
-        let limits = || Limits {
-            connections: max_clients(&layout, config.node.storage),
-            drain: DRAIN_TIMEOUT,
-            allows_http2: true,
-        };
+        let max_connections = Arc::clone(&ports.max_connections);
+        let limits = || Limits { connections: max_connections(), drain: DRAIN_TIMEOUT, allows_http2: true };
         let service = (!routes.is_empty()).then(|| HttpPort::open(ports, flags, limits())).transpose()?;
         ports.offset = config.port_offset;
         listeners.into_iter().try_for_each(|listen| listen(ports))?;
@@ -255,7 +254,7 @@ impl Node<()> {
     fn spawn_service(
         &self,
         routes: Option<(Arc<Site>, Vec<Routes<()>>)>,
-        loaded: Arc<SetOnce<()>>,
+        loaded: Arc<SetOnce<IsReady>>,
         tasks: Vec<Task<()>>,
     ) {
         let instance = Arc::clone(&self.instance);
@@ -266,7 +265,7 @@ impl Node<()> {
         // An application that needs no preparation serves as soon as `start` returns.
         if let Some(prepared) = (&mut prepare).now_or_never() {
             if prepared.is_ok() && routes.is_none() {
-                let _ = loaded.set(());
+                let _ = loaded.set(is_ready(&instance));
                 instance.local.context.state.advance(Event::Prepared);
             }
             prepare = Box::pin(ready(prepared));
@@ -286,7 +285,7 @@ impl Node<()> {
                     }
                 });
             }
-            let _ = loaded.set(());
+            let _ = loaded.set(is_ready(&instance));
             local.context.state.advance(Event::Prepared);
             tracing::info!(endpoint = local.context.endpoint, "serving");
             let tasks = tasks.into_iter().map(|task| task((), first.clone()));
@@ -457,15 +456,23 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     }
 }
 
-/// Clients must not use up the file descriptors that the log needs.
-fn max_clients(layout: &Layout, storage: Backend) -> usize {
+fn is_ready(instance: &Arc<Instance>) -> IsReady {
+    let instance = Arc::downgrade(instance);
+    Box::new(move || {
+        let status = instance.upgrade().map(async |instance| instance.status().await.ready);
+        Box::pin(OptionFuture::from(status).map(Option::unwrap_or_default))
+    })
+}
+
+/// The limit for each of the `ports`. Clients must not use up the file descriptors that the log needs.
+fn max_clients(layout: &Layout, storage: Backend, ports: u64) -> usize {
     let shards = layout.groups.unwrap_or(1).saturating_sub(1);
     let reserved = RESERVED_FILES
         + storage.max_open_files()
         + u64::from(shards) * (FILES_PER_SHARD + CONNECTIONS_PER_SHARD as u64);
-    raise_open_files([MAX_CLIENTS + reserved]);
+    raise_open_files([ports * MAX_CLIENTS + reserved]);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
-    limit.saturating_sub(reserved).max(limit / 4).clamp(1, MAX_CLIENTS) as usize
+    (limit.saturating_sub(reserved).max(limit / 4) / ports).clamp(1, MAX_CLIENTS) as usize
 }
 
 fn start_archiving(instance: &Arc<Instance>) -> Tasks {

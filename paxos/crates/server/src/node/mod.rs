@@ -65,7 +65,7 @@ pub(crate) use self::{
     directory::clear,
     erasing::{ReplicaCell, erase},
     layout::Kind,
-    lifecycle::DRAIN_TIMEOUT,
+    ports::DRAIN_TIMEOUT,
     routes::administration,
     witness::Witness,
 };

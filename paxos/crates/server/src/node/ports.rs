@@ -2,23 +2,35 @@
 
 use std::{
     collections::BTreeMap,
+    error::Error,
     fmt,
     net::SocketAddr,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, Once, OnceLock, PoisonError},
     time::Duration,
 };
 
-use tokio::sync::SetOnce;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use tokio::{sync::SetOnce, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     error::{ConfigError, StartError},
     failure::Result,
     members::Members,
-    net::{self, Acceptor, Certificates, ListenerSet},
+    net::{
+        self, Acceptor, Certificates, Connection, ListenerSet, connection,
+        pool::{Admitted, Pool, PoolEvent},
+    },
     platform::{Platform, Startup},
     tasks::Tasks,
 };
+
+/// Long enough for a call that has just begun to end its retries.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Whether `/readyz` passes.
+pub(super) type IsReady = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// Binds a node's ports, and runs their servers.
 ///
@@ -34,7 +46,9 @@ pub struct Ports<R> {
     pub(super) members: Members,
     pub(super) startup: Startup,
     /// Set after `replica`, once clients may be served.
-    pub(super) loaded: Arc<SetOnce<()>>,
+    pub(super) loaded: Arc<SetOnce<IsReady>>,
+    /// The limit of each port with a pool. It also raises the limit of open files.
+    pub(super) max_connections: Arc<dyn Fn() -> usize + Send + Sync>,
     replica: Arc<OnceLock<R>>,
     pub(super) servers: Vec<Frontend>,
 }
@@ -76,14 +90,18 @@ pub struct Port {
 #[derive(Clone)]
 pub struct Clients<R> {
     startup: Startup,
-    loaded: Arc<SetOnce<()>>,
+    loaded: Arc<SetOnce<IsReady>>,
     replica: Arc<OnceLock<R>>,
     members: Members,
     drain: CancellationToken,
 }
 
 impl Ports<()> {
-    pub(super) fn new(platform: Arc<dyn Platform>, certificates: Option<Certificates>) -> Self {
+    pub(super) fn new(
+        platform: Arc<dyn Platform>,
+        certificates: Option<Certificates>,
+        max_connections: impl Fn() -> usize + Send + Sync + 'static,
+    ) -> Self {
         Self {
             platform,
             certificates,
@@ -92,6 +110,7 @@ impl Ports<()> {
             members: Members::default(),
             startup: Startup::default(),
             loaded: Arc::default(),
+            max_connections: Arc::new(max_connections),
             replica: Arc::new(().into()),
             servers: Vec::new(),
         }
@@ -115,6 +134,7 @@ impl Ports<()> {
             members: self.members.clone(),
             startup: self.startup.clone(),
             loaded: self.loaded.clone(),
+            max_connections: self.max_connections.clone(),
             replica,
             servers: Vec::new(),
         };
@@ -162,7 +182,7 @@ impl<R> Ports<R> {
         Ok(Port { listeners, plain, tls })
     }
 
-    /// Spawns the server of the protocol `name`. It is dropped if it has not returned `drain` after it was told to
+    /// Spawns a server of the protocol `name` that accepts by itself. It is dropped if it has not returned `drain` after it was told to
     /// [stop](Clients::draining). If it ends before that, the node fails.
     pub fn serve<F>(&mut self, name: &'static str, drain: Duration, server: impl FnOnce(Clients<R>) -> F)
     where
@@ -179,6 +199,53 @@ impl<R> Ports<R> {
             drain: tasks.drain_token(),
         }));
         self.servers.push(Frontend { name, drain, tasks });
+    }
+}
+
+impl<R: Clone + Send + Sync + 'static> Ports<R> {
+    /// Serves the protocol `name`: runs `handle` in a task for each connection of `port`, once the node has been
+    /// [ready](Clients::ready). An error closes the connection, and is logged at the level `DEBUG`.
+    ///
+    /// In a shutdown, `handle` has 12 s to return after [`Connection::draining`].
+    pub fn accept<H, F>(&mut self, name: &'static str, port: Port, handle: H)
+    where
+        H: Fn(R, Connection) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send + 'static,
+    {
+        let max_connections = (self.max_connections)();
+        let pool = Pool { name, listeners: port.listeners, max_connections, drain: DRAIN_TIMEOUT };
+        self.serve(name, DRAIN_TIMEOUT, async move |clients| {
+            let shared = Arc::new((handle, SetOnce::new()));
+            let serve = |admitted: Admitted| {
+                let shared = Arc::clone(&shared);
+                let startup = clients.startup.clone();
+                let peer = admitted.peer;
+                async move {
+                    let (handle, replica) = &*shared;
+                    // A client that is refused soon tries another node.
+                    let ready = async {
+                        tokio::select! {
+                            biased;
+                            replica = replica.wait() => Some(R::clone(replica)),
+                            () = startup.grace_ended() => None,
+                        }
+                    };
+                    if let Err(error) = connection::serve(admitted, ready, handle).await {
+                        tracing::debug!(%error, %peer, "a connection for {name} has failed");
+                    }
+                }
+            };
+            let warning = Once::new();
+            let notify = |event| {
+                if event == PoolEvent::Evicted {
+                    warning.call_once(|| {
+                        tracing::warn!("the port for {name} has {max_connections} connections; each new one closes another");
+                    });
+                }
+            };
+            let ready = clients.ready().map(|replica| replica.map(|replica| shared.1.set(replica).is_ok()));
+            tokio::join!(ready, pool.run(clients.draining(), notify, serve));
+        });
     }
 }
 
@@ -202,9 +269,22 @@ impl<R: Clone> Clients<R> {
         &self.startup
     }
 
-    /// Waits until the node may serve clients. `None` if it is shut down before that. Cancel safe.
+    /// Waits until the node may serve clients, which needs no other node. Requests wait or fail until it has caught up.
+    /// `None` if it is shut down before that. Cancel safe.
     pub async fn loaded(&self) -> Option<R> {
         self.drain.run_until_cancelled(self.loaded.wait()).await?;
+        self.replica.get().cloned()
+    }
+
+    /// Like [`loaded`](Self::loaded), and also waits until `/readyz` passes: the node has a leader, and has caught up.
+    pub async fn ready(&self) -> Option<R> {
+        let ready = async {
+            let is_ready = self.loaded.wait().await;
+            while !is_ready().await {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        self.drain.run_until_cancelled(ready).await?;
         self.replica.get().cloned()
     }
 

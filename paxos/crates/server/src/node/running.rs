@@ -20,14 +20,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub trait Running: View + 'static {
     /// Returns when clients may be served. An error stops the node.
     ///
-    /// The default waits until a restore is complete, and makes the groups refuse commands and queries until then. A
-    /// `Replica` always does that. For other groups, any other implementation must reject reads and writes while the node
+    /// The default waits until a restore is complete, and makes the groups refuse commands and queries until then. It
+    /// also makes their stale reads wait until they have caught up. A `Replica` always does both. For other groups, any other implementation must reject reads and writes while the node
     /// [is restoring](LocalNode::is_restoring).
     async fn prepare(&self, node: &LocalNode) -> Result<()> {
         let home = node.sharding().map(|sharding| sharding.placement.home().id());
         // Placement records the restore in its home group.
         for group in self.groups().iter().filter(|group| Some(group.id()) != home) {
             group.admit_requests_while(node.context.state.admission());
+            group.catch_up_before_stale_reads();
         }
         node.context.startup.begin("waiting for a majority of the initial members to have the data", 0);
         node.context.state.wait_for(NodeState::admits_clients).await;

@@ -6,7 +6,10 @@ use async_trait::async_trait;
 use axum::http::StatusCode;
 use paxos::{
     Group, GroupId, Node, NodeError, Read, ReadError, Slot, SnapshotSource, StateMachine,
-    internal::service::{end_watches, set_time_back_to},
+    internal::{
+        GroupExt as _,
+        service::{end_watches, set_time_back_to},
+    },
     service::{Machine, Origin, Replica},
     typed::Service,
 };
@@ -221,6 +224,7 @@ impl<M: StateMachine> Opened<Group> for M {
         origin: Origin,
     ) -> Result<(Group, Arc<dyn Serving>), NodeError> {
         let group = origin.start(node, group, *self).await?;
+        group.catch_up_before_stale_reads();
         Ok((group.clone(), Arc::new(Untyped::<M>(group, PhantomData))))
     }
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use paxos::{
-    Member, Membership, Node, NodeId, SnapshotError, StateMachine as _, StorageError, TransportError,
+    Member, Membership, Node, NodeId, SnapshotError, StorageError, TransportError,
     node::Config,
     plugins::Plugins,
     service::{Handle, Machine, Origin, Replica},
@@ -236,19 +236,33 @@ impl<S: Service> Cluster<S> {
     /// Stops a node abruptly, if it is running. A log in memory loses the writes that were not synced.
     pub async fn kill(&mut self, node: u64) {
         self.ports.close(self.hardware.address(node));
-        let Some(Process { mut tasks, node: process, .. }) = self.processes.remove(&node) else { return };
-        tasks.abort_all();
+        let Some(Process { tasks, node: process, .. }) = self.processes.remove(&node) else { return };
+        let tasks = abort(tasks);
         let groups = process.groups();
         drop(process);
         self.hardware.crash(node);
         for group in groups {
             group.wait_halted().await;
         }
-        while let Some(ended) = tasks.join_next().await {
-            if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
-                std::panic::resume_unwind(panic);
-            }
+        tasks.await;
+    }
+
+    /// Stops a node gracefully, if it is running, as `SIGTERM` does: it hands over its leadership, and answers the requests that
+    /// it has received.
+    pub async fn stop(&mut self, node: u64) {
+        if let Some(Process { tasks, node: process, .. }) = self.processes.remove(&node) {
+            abort(tasks).await;
+            let stopped = timeout(TIMEOUT, process.shutdown()).await.expect("the node stops in time");
+            stopped.unwrap_or_else(|error| panic!("node {node} does not stop cleanly: {error}"));
         }
+        self.ports.close(self.hardware.address(node));
+    }
+
+    /// Kills a node, and gives it an empty disk. After a [`restart`](Self::restart), it copies the state from the others, and votes
+    /// again once it has caught up.
+    pub async fn wipe(&mut self, node: u64) {
+        self.kill(node).await;
+        self.hardware.replace_disk(node);
     }
 
     /// Starts a node from its disk, after killing it if it is running.
@@ -284,7 +298,7 @@ impl<S: Service> Cluster<S> {
         let builder = Node::builder(log, transport).wall_clock(move || clock.now());
         let mut config = self.config.clone();
         // A paused clock would advance while threads work.
-        config.storage_thread = machine.may_block() && !is_clock_paused();
+        config.storage_thread = !is_clock_paused();
         let process = builder.config(config).snapshots(snapshots).spawn().await.expect("the node starts");
         let members =
             Membership::new(NODES.map(|node| Member::voter(NodeId(node), self.hardware.address(node))));
@@ -302,8 +316,20 @@ impl<S: Service> Cluster<S> {
         self.check.agreement.stop();
     }
 
-    /// Cuts all links between a node and the other two, until [`heal`](Self::heal).
+    /// Cuts all links between a node and the other two, until [`heal`](Self::heal). Both sides notice that at once.
     pub fn partition(&self, node: u64) {
+        self.links(node).for_each(|(node, other)| self.network().cut(node, other));
+    }
+
+    /// Like [`partition`](Self::partition), but only drops the messages, so that the nodes find out by their timeouts.
+    pub fn partition_silently(&self, node: u64) {
+        for (node, other) in self.links(node) {
+            self.network().cut_one_way(node, other);
+            self.network().cut_one_way(other, node);
+        }
+    }
+
+    fn links(&self, node: u64) -> impl Iterator<Item = (NodeId, NodeId)> {
         self.hardware.address(node);
         if let Some(plugin) = self.hardware.transport_plugin() {
             panic!(
@@ -311,9 +337,7 @@ impl<S: Service> Cluster<S> {
                 plugin.name
             );
         }
-        for other in NODES.into_iter().filter(|other| *other != node) {
-            self.network().cut(NodeId(node), NodeId(other));
-        }
+        NODES.into_iter().filter(move |other| *other != node).map(move |other| (NodeId(node), NodeId(other)))
     }
 
     /// Restores all links.
@@ -324,6 +348,18 @@ impl<S: Service> Cluster<S> {
     /// The network in memory, for other faults such as loss and delay. It does not affect a transport plug-in.
     pub const fn network(&self) -> &Network {
         self.hardware.network()
+    }
+}
+
+/// The future waits for the tasks, and passes on their panics.
+fn abort(mut tasks: JoinSet<()>) -> impl Future<Output = ()> {
+    tasks.abort_all();
+    async move {
+        while let Some(ended) = tasks.join_next().await {
+            if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
+                std::panic::resume_unwind(panic);
+            }
+        }
     }
 }
 

@@ -30,6 +30,8 @@ struct Machine {
     log: MemoryDisk,
     snapshots: MemorySnapshots,
     address: String,
+    /// How often its disk has been replaced.
+    disks: u32,
 }
 
 impl Hardware {
@@ -41,7 +43,10 @@ impl Hardware {
         let machine = |(node, port): (u64, &Option<TcpListener>)| {
             let address = port.as_ref().and_then(|port| port.local_addr().ok());
             let address = address.map_or_else(|| format!("node-{node}"), |address| address.to_string());
-            (node, Machine { log: MemoryDisk::default(), snapshots: MemorySnapshots::new(), address })
+            (
+                node,
+                Machine { log: MemoryDisk::default(), snapshots: MemorySnapshots::new(), address, disks: 0 },
+            )
         };
         let machines = nodes.into_iter().zip(&ports).map(machine).collect();
         let directory = TempDir::new().expect("a temporary directory can be created");
@@ -63,7 +68,8 @@ impl Hardware {
 
     /// A directory that belongs to a node, for one purpose.
     pub(super) fn directory(&self, node: u64, purpose: impl AsRef<Path>) -> PathBuf {
-        let directory = self.directory.path().join(node.to_string()).join(purpose);
+        let disk = self.machines.get(&node).map_or(0, |machine| machine.disks);
+        let directory = self.directory.path().join(format!("{node}.{disk}")).join(purpose);
         fs::create_dir_all(&directory).expect("a node's directory can be created");
         directory
     }
@@ -90,6 +96,15 @@ impl Hardware {
             Some(plugin) => (plugin.bind)(self.address(node), String::new()),
             None => Ok(Box::new(self.network.transport(NodeId(node)))),
         }
+    }
+
+    /// The old directories stay, because the threads of a killed node may still write to them.
+    pub(super) fn replace_disk(&mut self, node: u64) {
+        let Machine { address, disks, .. } = self.machine(node);
+        let log = MemoryDisk::default();
+        let empty =
+            Machine { log, snapshots: MemorySnapshots::new(), address: address.clone(), disks: disks + 1 };
+        self.machines.insert(node, empty);
     }
 
     /// Loses what a log in memory has not synced.

@@ -16,10 +16,12 @@ mod failover;
 mod failures;
 mod feeds;
 mod front_pages;
+mod journal;
 mod key_table;
 mod kinds;
 mod last_release;
 mod leader_tasks;
+mod listeners;
 #[path = "../../examples/coordinator/lock.rs"]
 mod lock;
 mod lost_state;
@@ -30,6 +32,7 @@ mod other_protocols;
 mod own_files;
 mod own_main;
 mod passwords;
+mod pipelines;
 mod point_in_time;
 mod processes;
 mod queries;
@@ -43,6 +46,7 @@ mod sqlite;
 mod store;
 mod stuck_timers;
 mod tally;
+mod test_cluster;
 mod timers;
 #[path = "../programs/totals.rs"]
 mod totals;

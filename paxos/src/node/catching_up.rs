@@ -1,0 +1,37 @@
+//! Keeps the stale reads of a replica that has just started from going back in time.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use tokio::time::sleep;
+
+use super::Group;
+use crate::{
+    error::ReadError,
+    host::{Condition, Read},
+};
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+impl Group {
+    /// Whether the state may be older than one that this node has served before it started.
+    pub(crate) fn may_be_behind(&self) -> bool {
+        // A paused replica has applied all that it can.
+        self.0.may_be_behind.load(Relaxed) && self.condition() != Condition::Paused
+    }
+
+    #[inline]
+    pub(super) fn must_catch_up(&self, read: Read) -> bool {
+        matches!(read, Read::Stale { .. }) && self.may_be_behind()
+    }
+
+    pub(super) async fn confirm_caught_up(&self) -> Result<(), ReadError> {
+        self.read_barrier().await.map(|_| self.0.may_be_behind.store(false, Relaxed))
+    }
+
+    /// So that stale reads work in a later partition, even if there has been none before.
+    pub(super) async fn catch_up(self) {
+        while self.halted().is_none() && self.confirm_caught_up().await.is_err() {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
