@@ -10,7 +10,8 @@ use crate::{
     host::{Condition, Read},
 };
 
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const MIN_DELAY: Duration = Duration::from_millis(50);
+const MAX_DELAY: Duration = Duration::from_secs(2);
 
 impl Group {
     /// Whether the state may be older than one that this node has served before it started.
@@ -30,8 +31,10 @@ impl Group {
 
     /// So that stale reads work in a later partition, even if there has been none before.
     pub(super) async fn catch_up(self) {
+        let mut delay = MIN_DELAY;
         while self.halted().is_none() && self.confirm_caught_up().await.is_err() {
-            sleep(RETRY_DELAY).await;
+            sleep(delay).await;
+            delay = MAX_DELAY.min(2 * delay);
         }
     }
 }

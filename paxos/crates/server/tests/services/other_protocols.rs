@@ -3,6 +3,7 @@
 use std::{
     io::{self, BufRead as _, BufReader, Write as _},
     net::TcpStream,
+    path::PathBuf,
     process::Command,
     time::Duration,
 };
@@ -12,6 +13,7 @@ use paxos_testkit::{HOST, free_ports, has_tool};
 use tokio::{io::AsyncWriteExt as _, task::spawn_blocking};
 
 use crate::{
+    last_release::released,
     processes::{Cluster, eventually},
     totals::Total,
 };
@@ -27,6 +29,11 @@ fn draw(port: u16) -> String {
     exchange().unwrap_or_else(|error| error.to_string())
 }
 
+/// A node closes its connections until it has seen that it is ready.
+fn draw_when_ready(port: u16) -> String {
+    eventually("\n", || draw(port))
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
@@ -40,7 +47,7 @@ fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
         cluster.wait_until_healthy();
     };
     bootstrap(&mut cluster, "");
-    assert_eq!(ports.iter().map(|port| draw(*port)).collect::<String>(), "1\n2\n3\n");
+    assert_eq!(ports.iter().map(|port| draw_when_ready(*port)).collect::<String>(), "1\n2\n3\n");
     let taken = format!("--cluster 4={} --lines {HOST}:{}", cluster.peer(4), ports[0]);
     cluster.expect(&cluster.serve(4, &taken), 1, "--lines");
 
@@ -50,7 +57,37 @@ fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
     assert_eq!(draw(ports[1]), "4\n");
 
     bootstrap(&mut cluster, "--restore saved");
-    assert_eq!(draw(ports[2]), "4\n");
+    assert_eq!(draw_when_ready(ports[2]), "4\n");
+}
+
+#[test]
+#[ignore = "needs tools"]
+fn a_pipeline_is_refused_until_no_node_runs_the_last_release() {
+    let Some((mut cluster, steps)) = released("tickets") else { return };
+    let ports = free_ports(3);
+    let flags = |node: usize| format!("--lines {HOST}:{}", ports[node - 1]);
+    for node in 1..=3 {
+        cluster.start(node, &format!("{} {}", cluster.members(), flags(node)));
+    }
+    cluster.wait_until_healthy();
+    let mut replace = |(node, program): &(usize, PathBuf)| {
+        cluster.stop(*node);
+        cluster.program = program.clone();
+        cluster.start(*node, &flags(*node));
+        cluster.wait_until_healthy();
+    };
+    assert_eq!(draw(ports[0]), "1\n");
+    replace(&steps[0]);
+    replace(&steps[1]);
+    eventually("but node 3 runs 0.2.6", || draw(ports[0]));
+    assert_eq!(draw(ports[2]), "2\n");
+
+    // Nothing has been logged that rules out a rollback.
+    replace(&steps[3]);
+    assert_eq!(draw(ports[0]), "3\n");
+    replace(&steps[0]);
+    replace(&steps[2]);
+    eventually("4\n", || draw(ports[1]));
 }
 
 /// Each client of its own listener receives the protocol that it has negotiated.

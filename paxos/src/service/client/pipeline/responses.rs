@@ -17,7 +17,7 @@ use tokio::{
 use super::{
     error::PipelineError,
     retry::{Retry, is_overload},
-    sender::{Request, Sender},
+    sender::{IDLE_CAPACITY, Request, Sender},
 };
 use crate::{
     service::{
@@ -127,6 +127,7 @@ impl<S: Service, T> Responses<S, T> {
         let sender = sender.as_mut().ok_or(PipelineError::Ended)?;
         // While a request is open, its response may belong before the next change.
         while open.is_empty() {
+            open.shrink_to(IDLE_CAPACITY);
             tokio::select! {
                 biased;
                 queued = queue.recv() => match queued {

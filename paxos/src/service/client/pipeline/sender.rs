@@ -45,6 +45,8 @@ const TARGET_LATENCY: Duration = Duration::from_secs(1);
 const MAX_REPLY_BYTES: usize = 4 << 20;
 const MAX_BATCH_QUERIES: usize = 256;
 const MAX_BATCH_BYTES: usize = 64 << 10;
+/// How many requests the queues keep space for after a burst.
+pub(super) const IDLE_CAPACITY: usize = 128;
 
 pub(super) enum Request {
     /// With the version that it needs.
@@ -130,6 +132,9 @@ impl Sender {
             };
             if let Some((position, bytes)) = result {
                 self.requests.pop_front();
+                if self.requests.is_empty() {
+                    self.requests.shrink_to(IDLE_CAPACITY);
+                }
                 self.retry = Retry::default();
                 self.saw(position);
                 return Poll::Ready(Ok((position, bytes)));
