@@ -218,7 +218,7 @@ impl<R: Clone + Send + Sync + 'static> Ports<R> {
             let shared = Arc::new((handle, SetOnce::new()));
             let serve = |admitted: Admitted| {
                 let shared = Arc::clone(&shared);
-                let startup = clients.startup.clone();
+                let clients = clients.clone();
                 let peer = admitted.peer;
                 async move {
                     let (handle, replica) = &*shared;
@@ -227,7 +227,7 @@ impl<R: Clone + Send + Sync + 'static> Ports<R> {
                         tokio::select! {
                             biased;
                             replica = replica.wait() => Some(R::clone(replica)),
-                            () = startup.grace_ended() => None,
+                            () = clients.startup.grace_ended() => clients.if_ready().await,
                         }
                     };
                     if let Err(error) = connection::serve(admitted, ready, handle).await {
@@ -279,13 +279,17 @@ impl<R: Clone> Clients<R> {
     /// Like [`loaded`](Self::loaded), and also waits until `/readyz` passes: the node has a leader, and has caught up.
     pub async fn ready(&self) -> Option<R> {
         let ready = async {
-            let is_ready = self.loaded.wait().await;
-            while !is_ready().await {
+            self.loaded.wait().await;
+            while self.if_ready().await.is_none() {
                 sleep(POLL_INTERVAL).await;
             }
         };
         self.drain.run_until_cancelled(ready).await?;
         self.replica.get().cloned()
+    }
+
+    async fn if_ready(&self) -> Option<R> {
+        self.loaded.get()?().await.then(|| self.replica.get().cloned())?
     }
 
     /// Waits until the server must accept nothing new, answer what it has received, and return. Cancel safe.

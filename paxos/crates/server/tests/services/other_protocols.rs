@@ -29,11 +29,6 @@ fn draw(port: u16) -> String {
     exchange().unwrap_or_else(|error| error.to_string())
 }
 
-/// A node closes its connections until it has seen that it is ready.
-fn draw_when_ready(port: u16) -> String {
-    eventually("\n", || draw(port))
-}
-
 #[test]
 #[ignore = "slow"]
 fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
@@ -47,7 +42,7 @@ fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
         cluster.wait_until_healthy();
     };
     bootstrap(&mut cluster, "");
-    assert_eq!(ports.iter().map(|port| draw_when_ready(*port)).collect::<String>(), "1\n2\n3\n");
+    assert_eq!(ports.iter().map(|port| draw(*port)).collect::<String>(), "1\n2\n3\n");
     let taken = format!("--cluster 4={} --lines {HOST}:{}", cluster.peer(4), ports[0]);
     cluster.expect(&cluster.serve(4, &taken), 1, "--lines");
 
@@ -57,7 +52,7 @@ fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
     assert_eq!(draw(ports[1]), "4\n");
 
     bootstrap(&mut cluster, "--restore saved");
-    assert_eq!(draw_when_ready(ports[2]), "4\n");
+    assert_eq!(draw(ports[2]), "4\n");
 }
 
 #[test]
