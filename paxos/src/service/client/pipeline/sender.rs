@@ -249,7 +249,8 @@ impl Sender {
                 }
             }
             Err(error) => {
-                self.pause = Some(Box::pin(sleep_until(self.retry.after(error, began, Instant::now())?)))
+                let retry_at = self.retry.after(error, began, Instant::now())?;
+                self.pause = Some(Box::pin(sleep_until(retry_at)));
             }
         }
         Ok(())
