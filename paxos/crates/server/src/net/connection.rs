@@ -6,11 +6,13 @@ use std::{
     net::SocketAddr,
     pin::{Pin, pin},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use paxos_transports::internal::Ticket;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
+    sync::oneshot,
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
@@ -20,11 +22,16 @@ use super::{
     socket::Duplex,
 };
 
+/// A connection that has ended is closed once its client has sent nothing for this long, or after [`MAX_LINGER`].
+const QUIET_TIME: Duration = Duration::from_millis(250);
+const MAX_LINGER: Duration = Duration::from_secs(5);
+
 pub(crate) type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
 /// A client's connection, after any TLS handshake; see [`Ports::accept`](crate::node::Ports::accept).
 pub struct Connection {
-    stream: Box<dyn Duplex>,
+    /// Present until the drop, which sends the stream back to be closed.
+    stream: Option<(Box<dyn Duplex>, oneshot::Sender<Box<dyn Duplex>>)>,
     peer: SocketAddr,
     /// Protected once the client has sent something.
     ticket: Ticket,
@@ -40,13 +47,25 @@ impl Connection {
 
     /// The protocol that TLS has [negotiated](crate::net::Acceptor::with_alpn).
     pub fn alpn_protocol(&self) -> Option<String> {
-        self.stream.alpn_protocol()
+        self.stream.as_ref()?.0.alpn_protocol()
     }
 
     /// Completes when the connection must read nothing new, answer what it has received, and end. The node is shutting
     /// down then, or needs its place for another.
     pub fn draining(&self) -> impl Future<Output = ()> + Send + Unpin + use<> {
         Box::pin(self.draining.clone().cancelled_owned())
+    }
+
+    fn stream(&mut self) -> Pin<&mut dyn Duplex> {
+        Pin::new(&mut *self.stream.as_mut().expect("only the drop takes it").0)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if let Some((stream, closer)) = self.stream.take() {
+            let _ = closer.send(stream);
+        }
     }
 }
 
@@ -66,8 +85,16 @@ pub(crate) async fn serve<R, F: Future<Output = Outcome>>(
         opened = open => opened?,
     };
     let draining = CancellationToken::new();
+    let (sender, mut returned) = oneshot::channel();
+    let stream = Some((stream, sender));
     let connection = Connection { stream, peer, ticket, is_protected: false, draining: draining.clone() };
-    let mut served = pin!(handle(replica, connection));
+    let mut served = pin!(async {
+        let outcome = handle(replica, connection).await;
+        if let Ok(stream) = returned.try_recv() {
+            let _ = timeout(MAX_LINGER, linger(stream)).await;
+        }
+        outcome
+    });
     tokio::select! {
         biased;
         grace = closer => {
@@ -78,13 +105,21 @@ pub(crate) async fn serve<R, F: Future<Output = Outcome>>(
     }
 }
 
+/// Closing a socket with unread data resets the connection, and the client would lose the last replies.
+async fn linger(mut stream: Box<dyn Duplex>) -> io::Result<()> {
+    stream.shutdown().await?;
+    let mut discarded = vec![0; 16 << 10];
+    while timeout(QUIET_TIME, stream.read(&mut discarded)).await?? > 0 {}
+    Ok(())
+}
+
 impl AsyncRead for Connection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         to: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut self.stream).poll_read(cx, to);
+        let read = self.stream().poll_read(cx, to);
         if read.is_ready() && !self.is_protected {
             self.ticket.protect();
             self.is_protected = true;
@@ -95,15 +130,15 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        self.stream().poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        self.stream().poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.stream().poll_shutdown(cx)
     }
 }
 

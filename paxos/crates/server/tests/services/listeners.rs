@@ -82,12 +82,14 @@ async fn a_connection_is_answered_during_the_shutdown() {
     let directory = tempfile::tempdir().unwrap();
     let ports = free_ports(2);
     let node = greet(config(directory.path(), &ports[..1]), ports[1]).await;
-    let client = loop {
+    let mut client = loop {
         let mut client = connect(ports[1]).await;
         if client.read_exact(&mut [0; 5]).await.is_ok() {
             break client;
         }
     };
+    // Input that the node never reads must not reset the connection.
+    client.write_all(b"unread").await.unwrap();
     node.shutdown().await;
     assert_eq!(rest_of(client).await, "bye 1");
 }

@@ -62,7 +62,8 @@ impl<S: Service> Handle<S> {
     /// Like [`pipeline`](Self::pipeline), and *fences* any other pipeline with this name, on any node: once this has returned,
     /// none of its calls is executed. That takes one command, and dropping the responses another.
     ///
-    /// The name identifies a client that may move to another node. Whoever knows it can end that client's pipeline.
+    /// The name identifies a client that may move to another node. Whoever knows it can end that client's pipeline. The
+    /// one that opens last wins, so the client must not send calls before it has learned that this has returned.
     pub async fn named_pipeline<T>(
         &self,
         name: impl AsRef<[u8]>,
