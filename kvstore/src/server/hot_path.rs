@@ -5,11 +5,7 @@
 //!
 //! A whole `Node` would use other threads, whose allocations are not counted.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, mpsc},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, thread, time::Duration};
 
 use allocation_counter::measure;
 use kvstore_engine::{Machine, session_limits};
@@ -23,6 +19,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     runtime::{Builder, Runtime},
+    task::spawn_blocking,
 };
 
 use super::{Ports, Server, serve_clients, tests::settings};
@@ -47,13 +44,16 @@ impl Cluster {
         Self { runtime, leader, _nodes: nodes }
     }
 
-    /// Stops the clock while the result lives, so that neither timers nor time slices affect a count.
-    fn freeze_clock(&self) -> mpsc::Sender<()> {
-        let (frozen, thawed) = mpsc::channel();
+    /// Almost stops the clock, so that neither timers nor time slices affect a count. After a stall of the
+    /// process, a request may need a timer, for example to renew a lease that the wall clock has ended.
+    fn slow_clock(&self) {
         self.runtime.block_on(async { tokio::time::pause() });
-        // A paused clock jumps to the next timer, unless a blocking task is running.
-        self.runtime.spawn_blocking(move || thawed.recv());
-        frozen
+        self.runtime.spawn(async {
+            // A paused clock jumps to the next timer, unless a blocking task is running.
+            while spawn_blocking(|| thread::sleep(Duration::from_secs(1))).await.is_ok() {
+                tokio::time::advance(Duration::from_millis(50)).await;
+            }
+        });
     }
 
     /// Allocations per command when each of `clients` clients sends `pipeline` commands at a time.
@@ -140,7 +140,7 @@ fn a_command_costs_few_allocations() {
     let get = "*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n";
     let found = format!("$256\r\n{value}\r\n");
     cluster.runtime.block_on(exchange(cluster.leader, 1, 100, set.as_bytes(), b"+OK\r\n"));
-    let _frozen = cluster.freeze_clock();
+    cluster.slow_clock();
     for (clients, pipeline, most_sets, most_gets) in
         [(1, 1, 72.0, 36.0), (64, 1, 4.3, 3.8), (16, 16, 2.6, 1.2)]
     {

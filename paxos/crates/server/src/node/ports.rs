@@ -182,8 +182,8 @@ impl<R> Ports<R> {
         Ok(Port { listeners, plain, tls })
     }
 
-    /// Spawns a server of the protocol `name` that accepts by itself. It is dropped if it has not returned `drain` after it was told to
-    /// [stop](Clients::draining). If it ends before that, the node fails.
+    /// Spawns a server of the protocol `name` that accepts by itself. It is dropped if it has not returned
+    /// `drain` after it was told to [stop](Clients::draining). If it ends before that, the node fails.
     pub fn serve<F>(&mut self, name: &'static str, drain: Duration, server: impl FnOnce(Clients<R>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
