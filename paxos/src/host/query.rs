@@ -54,8 +54,8 @@ pub enum Read {
     },
     /// Answered from the local state, which may be stale, once the slot `at_least` has been applied.
     ///
-    /// A service never answers from an older state than before a restart. Until its replica has caught up once, the read
-    /// therefore waits or fails like a linearizable one.
+    /// A service never answers from an older state than before a restart. Until its replica has caught up
+    /// once, the read therefore waits or fails like a linearizable one.
     Stale {
         /// The slot to wait for. [`Slot::ZERO`] does not wait.
         at_least: Slot,

@@ -45,8 +45,8 @@ pub trait GroupExt {
     /// Refuses commands and queries with `Stopped` whenever `flag` is false. Only the first call has an effect.
     fn admit_requests_while(&self, flag: Arc<AtomicBool>);
 
-    /// Makes stale reads wait, or fail, until this replica has caught up once. Only a quorum can confirm that it has all that
-    /// it has served before a restart. Call it before the first client is served.
+    /// Makes stale reads wait, or fail, until this replica has caught up once. Only a quorum can confirm that
+    /// it has all that it has served before a restart. Call it before the first client is served.
     fn catch_up_before_stale_reads(&self);
 
     /// [`Group::in_sync`] for a status that the caller already has.

@@ -52,8 +52,9 @@ pub trait Service: 'static {
     /// are part of its snapshots. Raise [`VERSION`](Self::VERSION) in the release that first sets this.
     const FEED_BYTES: usize = 0;
 
-    /// What the feed retains of a command: the command, a smaller one in its place, or nothing. Without a filter, it retains all.
-    /// The function must be deterministic. Raise [`VERSION`](Self::VERSION) in a release that changes it.
+    /// What the feed retains of a command: the command, a smaller one in its place, or nothing. Without a
+    /// filter, it retains all. The function must be deterministic. Raise [`VERSION`](Self::VERSION) in a
+    /// release that changes it.
     const FEED_FILTER: FeedFilter<Self::Command> = None;
 
     /// The first [version](Self::VERSION) that can apply `command`. The command is rejected until all members

@@ -1,4 +1,5 @@
-//! Clients with pipelines, which move between the nodes during faults. Each checks its own order, holes and fences.
+//! Clients with pipelines, which move between the nodes during faults. Each checks its own order, holes and
+//! fences.
 
 use std::{ops::Range, sync::Arc};
 

@@ -88,8 +88,8 @@ impl<S: Service> Feed<S> {
         }
     }
 
-    /// Returns the next change that is not after `end`, without waiting for new ones. After the last, the feed is at `end`.
-    /// Cancel safe.
+    /// Returns the next change that is not after `end`, without waiting for new ones. After the last, the
+    /// feed is at `end`. Cancel safe.
     pub(super) async fn next_until(&mut self, end: Position) -> Result<Option<Change<S>>, FeedError> {
         loop {
             if let Some(change) = self.take(Some(end))? {

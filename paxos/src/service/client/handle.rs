@@ -67,8 +67,9 @@ impl<S: Service> Handle<S> {
     /// The command is retried through elections and crashes, by default for 10 s. If the future is dropped, the
     /// command may still be executed.
     ///
-    /// Concurrent calls are independent: one may be executed although an earlier one fails, and a query may miss a call that has
-    /// not returned. Those that are executed keep the order of their first polls. For more, use a [pipeline](Self::pipeline).
+    /// Concurrent calls are independent: one may be executed although an earlier one fails, and a query may
+    /// miss a call that has not returned. Those that are executed keep the order of their first polls. For
+    /// more, use a [pipeline](Self::pipeline).
     pub fn call(
         &self,
         command: &S::Command,

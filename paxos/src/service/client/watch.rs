@@ -94,7 +94,8 @@ impl Waiter {
         self.retry_at = Some(Instant::now() + RETRY_DELAY);
     }
 
-    /// After a call that was cancelled, `query` must be the same, unless it is [forgotten](Self::forget_query).
+    /// After a call that was cancelled, `query` must be the same, unless it is
+    /// [forgotten](Self::forget_query).
     pub(super) async fn next(&mut self, query: Bytes) -> Result<Bytes, Error> {
         if let Some(time) = self.retry_at {
             sleep_until(time).await;

@@ -45,8 +45,8 @@
 //! | `\xffQ` | the queries of a pipeline, and their answers | `paxos/src/service/machine/pipelines/wire.rs` |
 //! | `\xffT` | the query for the next timer | `paxos/src/service/machine/format.rs` |
 //!
-//! In place of a reply, 0xFF and one more byte are the `Refusal` of an idempotency key, or a pipeline's `Verdict`. An entry's
-//! first byte, from 0 to 3, belongs to `sessions`.
+//! In place of a reply, 0xFF and one more byte are the `Refusal` of an idempotency key, or a pipeline's
+//! `Verdict`. An entry's first byte, from 0 to 3, belongs to `sessions`.
 
 use std::{format, time::UNIX_EPOCH, vec::Vec};
 

@@ -263,7 +263,8 @@ impl<S: Service> Machine<S> {
         Ok(new)
     }
 
-    /// Adds a run to the feed. If it has calls of pipelines, returns the index and the mark of each call that was added.
+    /// Adds a run to the feed. If it has calls of pipelines, returns the index and the mark of each call that
+    /// was added.
     fn record(&mut self, run: &Run<'_>, new: usize) -> Result<Vec<(usize, Mark)>, MachineError> {
         let mut recorded = Vec::new();
         for (index, (call, reply)) in with_replies(&run.calls, &self.replies, new).enumerate() {

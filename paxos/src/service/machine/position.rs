@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{node::Read, service::error::Error, types::Slot};
 
-/// `serde` stores the count of a position above these bits of its slot, because formats without field names could not
-/// read the positions of 0.2.6 into a third field.
+/// `serde` stores the count of a position above these bits of its slot, because formats without field names
+/// could not read the positions of 0.2.6 into a third field.
 const SLOT_BITS: u32 = 48;
 
-/// A place in the sequence of one group's commands, which is the same on all nodes. Store it with `serde` or as text. The
-/// default is before the first command.
+/// A place in the sequence of one group's commands, which is the same on all nodes. Store it with `serde` or
+/// as text. The default is before the first command.
 ///
-/// A later place is greater. Commands that the [`Feed`](crate::service::Feed) does not retain may share one. Only the
-/// positions of one group can be compared, and none across a restore.
+/// A later place is greater. Commands that the [`Feed`](crate::service::Feed) does not retain may share one.
+/// Only the positions of one group can be compared, and none across a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "Mark", into = "Mark")]
 pub struct Position {
     slot: Slot,
-    /// How many commands of the slot the feed has after this place. Counted from the end, it stays the same when the oldest
-    /// ones are dropped.
+    /// How many commands of the slot the feed has after this place. Counted from the end, it stays the same
+    /// when the oldest ones are dropped.
     following: Reverse<u16>,
     command: u64,
 }
@@ -31,8 +31,8 @@ pub struct Position {
 #[serde(rename = "Position")]
 pub(crate) struct Mark {
     pub(crate) slot: Slot,
-    /// Identifies the feed's last command before it, which distinguishes the histories before and after a restore; 0 at the
-    /// start.
+    /// Identifies the feed's last command before it, which distinguishes the histories before and after a
+    /// restore; 0 at the start.
     pub(crate) command: u64,
 }
 

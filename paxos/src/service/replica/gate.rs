@@ -158,7 +158,8 @@ impl Gate {
         (!self.is_active(1) && !self.has_quorum_of_services(&self.liveness.health())).then(|| self.cut_off())
     }
 
-    /// Why a pipeline's command cannot be admitted. A node that has been down since this one started does not prevent it.
+    /// Why a pipeline's command cannot be admitted. A node that has been down since this one started does not
+    /// prevent it.
     pub(super) fn refuse_pipelines(&self) -> Option<ProposeError> {
         if self.published.has_pipelines.load(Relaxed) {
             return None;

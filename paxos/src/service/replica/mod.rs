@@ -193,8 +193,8 @@ impl<S: Service> Replica<S> {
 }
 
 impl<S: TypedStateMachine> Replica<S> {
-    /// Runs a closure on this node's state in memory, and returns its result with the state's position: a query that needs no
-    /// encoding, and is not retried. Commands wait while it runs.
+    /// Runs a closure on this node's state in memory, and returns its result with the state's position: a
+    /// query that needs no encoding, and is not retried. Commands wait while it runs.
     pub async fn inspect<T: Send + 'static>(
         &self,
         read: Read,

@@ -1,4 +1,5 @@
-//! Serves the connections of an HTTP port. One is protected in its [pool](Pool) while it has a complete request.
+//! Serves the connections of an HTTP port. One is protected in its [pool](Pool) while it has a complete
+//! request.
 
 use std::{io, sync::Arc, time::Duration};
 

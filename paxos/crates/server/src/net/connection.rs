@@ -22,7 +22,8 @@ use super::{
     socket::Duplex,
 };
 
-/// A connection that has ended is closed once its client has sent nothing for this long, or after [`MAX_LINGER`].
+/// A connection that has ended is closed once its client has sent nothing for this long, or after
+/// [`MAX_LINGER`].
 const QUIET_TIME: Duration = Duration::from_millis(250);
 const MAX_LINGER: Duration = Duration::from_secs(5);
 
@@ -50,8 +51,8 @@ impl Connection {
         self.stream.as_ref()?.0.alpn_protocol()
     }
 
-    /// Completes when the connection must read nothing new, answer what it has received, and end. The node is shutting
-    /// down then, or needs its place for another.
+    /// Completes when the connection must read nothing new, answer what it has received, and end. The node is
+    /// shutting down then, or needs its place for another.
     pub fn draining(&self) -> impl Future<Output = ()> + Send + Unpin + use<> {
         Box::pin(self.draining.clone().cancelled_owned())
     }

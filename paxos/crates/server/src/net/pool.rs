@@ -1,4 +1,5 @@
-//! The bounded set of a port's connections. When it is full, a new one replaces one that is not protected, or else the oldest.
+//! The bounded set of a port's connections. When it is full, a new one replaces one that is not protected, or
+//! else the oldest.
 
 use std::{collections::VecDeque, net::SocketAddr, pin::pin, time::Duration};
 
@@ -37,7 +38,8 @@ pub(crate) struct Admitted {
     pub(crate) peer: SocketAddr,
     /// Unless it is protected, the connection's task may be dropped.
     pub(crate) ticket: Ticket,
-    /// Receives the time within which to close gracefully. If its sender is dropped, that is [`CLOSE_TIMEOUT`].
+    /// Receives the time within which to close gracefully. If its sender is dropped, that is
+    /// [`CLOSE_TIMEOUT`].
     pub(crate) closer: oneshot::Receiver<Duration>,
 }
 

@@ -203,8 +203,8 @@ impl<R> Ports<R> {
 }
 
 impl<R: Clone + Send + Sync + 'static> Ports<R> {
-    /// Serves the protocol `name`: runs `handle` in a task for each connection of `port`, once the node has been
-    /// [ready](Clients::ready). An error closes the connection, and is logged at the level `DEBUG`.
+    /// Serves the protocol `name`: runs `handle` in a task for each connection of `port`, once the node has
+    /// been [ready](Clients::ready). An error closes the connection, and is logged at the level `DEBUG`.
     ///
     /// In a shutdown, `handle` has 12 s to return after [`Connection::draining`].
     pub fn accept<H, F>(&mut self, name: &'static str, port: Port, handle: H)
@@ -269,14 +269,15 @@ impl<R: Clone> Clients<R> {
         &self.startup
     }
 
-    /// Waits until the node may serve clients, which needs no other node. Requests wait or fail until it has caught up.
-    /// `None` if it is shut down before that. Cancel safe.
+    /// Waits until the node may serve clients, which needs no other node. Requests wait or fail until it has
+    /// caught up. `None` if it is shut down before that. Cancel safe.
     pub async fn loaded(&self) -> Option<R> {
         self.drain.run_until_cancelled(self.loaded.wait()).await?;
         self.replica.get().cloned()
     }
 
-    /// Like [`loaded`](Self::loaded), and also waits until `/readyz` passes: the node has a leader, and has caught up.
+    /// Like [`loaded`](Self::loaded), and also waits until `/readyz` passes: the node has a leader, and has
+    /// caught up.
     pub async fn ready(&self) -> Option<R> {
         let ready = async {
             self.loaded.wait().await;

@@ -20,10 +20,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub trait Running: View + 'static {
     /// Returns when clients may be served. An error stops the node.
     ///
-    /// The default waits until a restore is complete, and makes the groups refuse commands and queries until then. It
-    /// also makes their stale reads wait until they have caught up. A `Replica` always does both. For other
-    /// groups, any other implementation must reject reads and writes while the node
-    /// [is restoring](LocalNode::is_restoring).
+    /// The default waits until a restore is complete, and makes the groups refuse commands and queries until
+    /// then. It also makes their stale reads wait until they have caught up. A `Replica` always does both.
+    /// For other groups, any other implementation must reject reads and writes while the node [is
+    /// restoring](LocalNode::is_restoring).
     async fn prepare(&self, node: &LocalNode) -> Result<()> {
         let home = node.sharding().map(|sharding| sharding.placement.home().id());
         // Placement records the restore in its home group.

@@ -247,8 +247,8 @@ impl<S: Service> Cluster<S> {
         tasks.await;
     }
 
-    /// Stops a node gracefully, if it is running, as `SIGTERM` does: it hands over its leadership, and answers the requests that
-    /// it has received.
+    /// Stops a node gracefully, if it is running, as `SIGTERM` does: it hands over its leadership, and
+    /// answers the requests that it has received.
     pub async fn stop(&mut self, node: u64) {
         if let Some(Process { tasks, node: process, .. }) = self.processes.remove(&node) {
             abort(tasks).await;
@@ -258,8 +258,8 @@ impl<S: Service> Cluster<S> {
         self.ports.close(self.hardware.address(node));
     }
 
-    /// Kills a node, and gives it an empty disk. After a [`restart`](Self::restart), it copies the state from the others, and votes
-    /// again once it has caught up.
+    /// Kills a node, and gives it an empty disk. After a [`restart`](Self::restart), it copies the state from
+    /// the others, and votes again once it has caught up.
     pub async fn wipe(&mut self, node: u64) {
         self.kill(node).await;
         self.hardware.replace_disk(node);
@@ -316,12 +316,14 @@ impl<S: Service> Cluster<S> {
         self.check.agreement.stop();
     }
 
-    /// Cuts all links between a node and the other two, until [`heal`](Self::heal). Both sides notice that at once.
+    /// Cuts all links between a node and the other two, until [`heal`](Self::heal). Both sides notice that at
+    /// once.
     pub fn partition(&self, node: u64) {
         self.links(node).for_each(|(node, other)| self.network().cut(node, other));
     }
 
-    /// Like [`partition`](Self::partition), but only drops the messages, so that the nodes find out by their timeouts.
+    /// Like [`partition`](Self::partition), but only drops the messages, so that the nodes find out by their
+    /// timeouts.
     pub fn partition_silently(&self, node: u64) {
         for (node, other) in self.links(node) {
             self.network().cut_one_way(node, other);

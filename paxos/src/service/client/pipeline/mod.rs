@@ -7,8 +7,8 @@
 //! | `sender` | sends and retries them, by the rules that keep their order |
 //! | `retry` | which failures are retried, and when |
 //!
-//! It needs nothing from an [`Endpoint`](crate::service::Endpoint) but calls and queries. The replicas' part is in
-//! `machine::pipelines`.
+//! It needs nothing from an [`Endpoint`](crate::service::Endpoint) but calls and queries. The replicas' part
+//! is in `machine::pipelines`.
 
 mod error;
 mod requests;

@@ -21,11 +21,12 @@ const MAX_BYTES: usize = 4 << 20;
 /// About what a request takes in addition to its content and its tag.
 const REQUEST_BYTES: usize = 256;
 
-/// Submits the requests of one client, which take effect and are answered in that order. Each has a tag of the type `T`, which
-/// its [response](Responses) returns.
+/// Submits the requests of one client, which take effect and are answered in that order. Each has a tag of
+/// the type `T`, which its [response](Responses) returns.
 ///
 /// Get one from [`Handle::pipeline`], and run both halves concurrently: requests are sent only while
-/// [`Responses::next`] is awaited. After this half is dropped, the other returns the remaining responses, and then ends.
+/// [`Responses::next`] is awaited. After this half is dropped, the other returns the remaining responses, and
+/// then ends.
 pub struct Pipeline<S, T = ()> {
     queue: mpsc::UnboundedSender<Queued<T>>,
     capacity: Arc<Semaphore>,
@@ -59,11 +60,13 @@ impl<S: Service> Handle<S> {
         self.pipeline_with(Sender::new(self.route.clone(), 0))
     }
 
-    /// Like [`pipeline`](Self::pipeline), and *fences* any other pipeline with this name, on any node: once this has returned,
-    /// none of its calls is executed. That takes one command, and dropping the responses another.
+    /// Like [`pipeline`](Self::pipeline), and *fences* any other pipeline with this name, on any node: once
+    /// this has returned, none of its calls is executed. That takes one command, and dropping the responses
+    /// another.
     ///
-    /// The name identifies a client that may move to another node. Whoever knows it can end that client's pipeline. The
-    /// one that opens last wins, so the client must not send calls before it has learned that this has returned.
+    /// The name identifies a client that may move to another node. Whoever knows it can end that client's
+    /// pipeline. The one that opens last wins, so the client must not send calls before it has learned that
+    /// this has returned.
     pub async fn named_pipeline<T>(
         &self,
         name: impl AsRef<[u8]>,
@@ -83,8 +86,9 @@ impl<S: Service> Handle<S> {
 }
 
 impl<S: Service, T> Pipeline<S, T> {
-    /// Submits a command, which is executed exactly once if all earlier requests succeed, and otherwise not at all. Waits
-    /// while the requests without a response have 4 MiB. If the future is dropped before that, nothing is submitted.
+    /// Submits a command, which is executed exactly once if all earlier requests succeed, and otherwise not
+    /// at all. Waits while the requests without a response have 4 MiB. If the future is dropped before that,
+    /// nothing is submitted.
     ///
     /// # Errors
     ///
@@ -102,8 +106,8 @@ impl<S: Service, T> Pipeline<S, T> {
         self.submit(tag, request)
     }
 
-    /// Likewise for a query. Even a stale one sees all earlier calls and responses, and none sees a later call. The node's
-    /// commands wait while it runs.
+    /// Likewise for a query. Even a stale one sees all earlier calls and responses, and none sees a later
+    /// call. The node's commands wait while it runs.
     pub fn query(
         &mut self,
         tag: T,

@@ -41,8 +41,8 @@ pub enum Response<S: Service, T = ()> {
     Change(Change<S>),
 }
 
-/// The results of a [`Pipeline`](super::Pipeline)'s requests. Dropping this ends the pipeline; some first calls of those without
-/// a response may still be executed.
+/// The results of a [`Pipeline`](super::Pipeline)'s requests. Dropping this ends the pipeline; some first
+/// calls of those without a response may still be executed.
 pub struct Responses<S, T = ()> {
     handle: Handle<S>,
     /// `None` after an error.
@@ -96,16 +96,17 @@ impl<S: Service, T> Responses<S, T> {
         }
     }
 
-    /// Also returns the [feed's](Feed) changes after a position, usually that of the last response, or no longer with `None`.
-    /// Each then precedes the first reply or answer that includes it, and follows all others.
+    /// Also returns the [feed's](Feed) changes after a position, usually that of the last response, or no
+    /// longer with `None`. Each then precedes the first reply or answer that includes it, and follows all
+    /// others.
     pub fn follow(&mut self, after: Option<Position>) {
         if self.feed.as_ref().map(Feed::position) != after {
             self.feed = after.map(|after| Feed::new(&self.handle, after));
         }
     }
 
-    /// Waits for the next response, and returns it with the position of its state. `None` once the other half is dropped, and
-    /// all requests have their responses. Cancel safe.
+    /// Waits for the next response, and returns it with the position of its state. `None` once the other half
+    /// is dropped, and all requests have their responses. Cancel safe.
     ///
     /// It waits for as long as the service is overloaded. Without a leader, a request fails after 10 to 20 s.
     ///

@@ -4,8 +4,8 @@
 //! snapshot = "" | "PPIP" length u64, `Pipelines` in CBOR            empty until the first pipeline
 //! ```
 //!
-//! The table may forget anything, because a missing entry only refuses a call. After `OutOfOrder`, the pipeline sends it again
-//! as a `First`, which needs no entry.
+//! The table may forget anything, because a missing entry only refuses a call. After `OutOfOrder`, the
+//! pipeline sends it again as a `First`, which needs no entry.
 
 use std::{
     collections::BTreeMap,
