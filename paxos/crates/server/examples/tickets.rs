@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, error::Error};
 
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use paxos::service::{Replica, Response};
 use paxos_server::{Server, net::Connection};
 use tokio::io::AsyncWriteExt as _;
@@ -48,7 +48,7 @@ async fn answer(replica: Replica<Tickets>, connection: Connection) -> Outcome {
         Outcome::Ok(())
     };
     // A bad line ends only `submit`, so that the lines before it get their replies.
-    let outcome = tokio::try_join!(submit.map(Ok), reply).and_then(|(submitted, ())| submitted);
+    let outcome = tokio::try_join!(async { Ok(submit.await) }, reply).and_then(|(submitted, ())| submitted);
     if let Err(error) = &outcome {
         output.write_all(format!("error: {error}\n").as_bytes()).await?;
     }

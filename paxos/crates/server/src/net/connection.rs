@@ -27,12 +27,13 @@ use super::{
 const QUIET_TIME: Duration = Duration::from_millis(250);
 const MAX_LINGER: Duration = Duration::from_secs(5);
 
+type Stream = Box<dyn Duplex>;
 pub(crate) type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
 /// A client's connection, after any TLS handshake; see [`Ports::accept`](crate::node::Ports::accept).
 pub struct Connection {
     /// Present until the drop, which sends the stream back to be closed.
-    stream: Option<(Box<dyn Duplex>, oneshot::Sender<Box<dyn Duplex>>)>,
+    stream: Option<(Stream, oneshot::Sender<Stream>)>,
     peer: SocketAddr,
     /// Protected once the client has sent something.
     ticket: Ticket,
@@ -107,7 +108,7 @@ pub(crate) async fn serve<R, F: Future<Output = Outcome>>(
 }
 
 /// Closing a socket with unread data resets the connection, and the client would lose the last replies.
-async fn linger(mut stream: Box<dyn Duplex>) -> io::Result<()> {
+async fn linger(mut stream: Stream) -> io::Result<()> {
     stream.shutdown().await?;
     let mut discarded = vec![0; 16 << 10];
     while timeout(QUIET_TIME, stream.read(&mut discarded)).await?? > 0 {}
