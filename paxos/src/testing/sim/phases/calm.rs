@@ -112,13 +112,18 @@ fn disturb_quiesced_leader(sim: &mut Simulation<'_>) -> Check {
 
 /// L1: sends a write and a read to every member of every group.
 pub(super) fn probe(sim: &mut Simulation<'_>) -> Check {
-    (0..sim.cluster.groups.len()).try_for_each(|group| match probe_group(sim, group) {
-        // Without forwarding, every node rejects requests while leadership is being balanced.
-        Err(violation) if violation.oracle == "L1" && !sim.cluster.world.plan.config.forward => {
-            sim.run_for_elections(1)?;
-            probe_group(sim, group)
+    // Without forwarding, every node rejects requests while leadership is being balanced. It also does so for
+    // two more election timeouts if a follower was quiesced while its leader stepped down, and denies the
+    // first pre-vote.
+    let retries = if sim.cluster.world.plan.config.forward { 0 } else { 3 };
+    (0..sim.cluster.groups.len()).try_for_each(|group| {
+        for _ in 0..retries {
+            match probe_group(sim, group) {
+                Err(violation) if violation.oracle == "L1" => sim.run_for_elections(1)?,
+                checked => return checked,
+            }
         }
-        checked => checked,
+        probe_group(sim, group)
     })
 }
 
