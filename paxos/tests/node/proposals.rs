@@ -37,7 +37,7 @@ async fn proposals_keep_their_call_order_regardless_of_polling_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_and_single_commands_are_answered_in_order() {
+async fn batches_and_single_commands_get_their_replies_in_order() {
     let cluster = Cluster::start().await;
     let group = cluster.group(1);
     let batch = group.propose_all((1..=50).map(|index| text(&index.to_string())).collect(), None);
