@@ -216,10 +216,12 @@ const V7: Behavior =
 
 const V8: Behavior = Behavior { compacts_dumps: true, ..V7 };
 
+const V9: Behavior = Behavior { ..V8 };
+
 impl Behavior {
     #[inline]
     pub(crate) const fn at(version: ClusterVersion) -> &'static Self {
-        static ROWS: [Behavior; ClusterVersion::NEWEST.0 as usize] = [V1, V2, V3, V4, V5, V6, V7, V8];
+        static ROWS: [Behavior; ClusterVersion::NEWEST.0 as usize] = [V1, V2, V3, V4, V5, V6, V7, V8, V9];
         // A group halts at an entry that raises it to an unknown version.
         let row = version.0.saturating_sub(1) as usize;
         &ROWS[if row < ROWS.len() { row } else { ROWS.len() - 1 }]

@@ -35,8 +35,11 @@ impl ClusterVersion {
     /// While the group's clock is behind the date, absolute expiry times are converted, and a key that is written keeps its TTL
     /// through the step.
     pub const V8: Self = Self(8);
+    /// `WATCH` sees a key that was created and removed again, scripts count their receivers, and a step of cluster time is a
+    /// log entry.
+    pub const V9: Self = Self(9);
     /// The newest version that this release knows.
-    pub const NEWEST: Self = Self::V8;
+    pub const NEWEST: Self = Self::V9;
 
     /// The error with which a node halts if its group reaches this version and the node does not know it.
     pub(crate) fn unsupported(self) -> MachineError {
