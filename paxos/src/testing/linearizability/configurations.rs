@@ -3,7 +3,7 @@
 
 use std::{
     collections::HashMap,
-    hash::Hash,
+    hash::{BuildHasherDefault, DefaultHasher, Hash},
     vec::{self, Vec},
 };
 
@@ -73,12 +73,15 @@ impl<S> Configuration<S> {
 }
 
 /// Configurations of which none dominates another.
+///
+/// Their order decides how many the search visits, and so whether it reaches its limit. The hasher therefore has no
+/// random key.
 #[derive(Debug)]
-pub(super) struct Configurations<S>(HashMap<(S, Vec<usize>), Vec<Used>>);
+pub(super) struct Configurations<S>(HashMap<(S, Vec<usize>), Vec<Used>, BuildHasherDefault<DefaultHasher>>);
 
 impl<S> Default for Configurations<S> {
     fn default() -> Self {
-        Self(HashMap::new())
+        Self(HashMap::default())
     }
 }
 
