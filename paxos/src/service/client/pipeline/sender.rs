@@ -8,6 +8,7 @@
 use std::{
     boxed::Box,
     collections::VecDeque,
+    hash::{BuildHasher as _, RandomState},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -83,9 +84,11 @@ pub(super) struct Sender {
 impl Sender {
     /// `name` is 0 if it has none.
     pub(super) fn new(route: Arc<Route>, name: u64) -> Self {
+        // A program may seed `fastrand` alike on all nodes, and equal ids would defeat the order and the fence.
+        let pipeline = RandomState::new().hash_one(());
         Self {
             route,
-            header: Header { pipeline: fastrand::u64(..), name, number: 0, kind: Kind::First },
+            header: Header { pipeline, name, number: 0, kind: Kind::First },
             requests: VecDeque::new(),
             calls: FuturesOrdered::new(),
             queries: None,
