@@ -21,6 +21,8 @@ pub(crate) enum Bug {
     RestoreRunsBesideCluster,
     /// A TTL that is set while a step of cluster time is pending loses that step.
     LagIsNotLogged,
+    /// Likewise, because the end of the lag is not logged as a step.
+    StepIsNotLogged,
     /// Commands see a key until the leader's `TICK` has removed it.
     ExpiryAwaitsTick,
     /// A node trusts its copy of the users, however old that is.

@@ -5,7 +5,7 @@ pub use bytes::Bytes;
 
 #[cfg(feature = "runtime")]
 pub use crate::{
-    node::ext::{GroupExt, NodeExt, distort_monotonic_clock},
+    node::ext::{GroupExt, NodeExt, distort_monotonic_clock, is_clock_paused},
     sessions::batcher::{Batcher, Link, Outcomes, Submitted},
     typed::group::TypedGroup,
 };

@@ -123,7 +123,7 @@ struct WallClock {
     latest: Option<i128>,
 }
 
-/// Clocks drift by at most 1 / `DRIFT`. That is 500 ppm, also the highest rate at which NTP slews a clock.
+/// Clocks drift by at most 1 / `DRIFT`. That is 500 ppm. A clock that is slewed faster looks like one that was stepped.
 const DRIFT: u32 = 2_000;
 
 impl WallClock {

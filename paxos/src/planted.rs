@@ -88,6 +88,7 @@ bugs! {
     ReturningReplicaMissesSkip,
     RivalEndsGrant,
     RolledBackCounts,
+    ServiceAwaitsPersistentDate,
     SessionTableNotInSnapshot,
     ShutdownWithoutCheckpoint,
     SkipDropsNeighbors,

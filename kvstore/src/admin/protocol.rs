@@ -109,8 +109,9 @@ pub(crate) fn command(request: &Request) -> Option<Vec<String>> {
         Action::Diff => words!["KV.MEMBER", "DIFF"],
         Action::Adopt { donor } => words!["KV.MEMBER", "ADOPT", donor],
         Action::Dismiss { node } => words!["KV.MEMBER", "DISMISS", node],
-        // These three have no options.
+        // These four have no options.
         Action::StepTime => return Some(words!["KV.MEMBER", "STEP-TIME"]),
+        Action::TimeLag => return Some(words!["KV.MEMBER", "TIME-LAG"]),
         Action::Placement(change) => return Some(placement_command(change)),
         Action::Poison => return Some(words!["KV.SKIP"]),
         Action::Skip { slot, command: None } => words!["KV.SKIP", slot],

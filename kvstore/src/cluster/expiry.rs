@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvstore_engine::{CLOCK_TOLERANCE_MS, ClusterVersion, MAX_EXPIRED_PER_TICK, Reply, codec::Header, op};
-use paxos::{metrics::Counter, node::ClusterClock};
+use paxos::{Read, metrics::Counter, node::ClusterClock};
 
 use super::{
     clock_offset,
@@ -53,13 +53,19 @@ impl Expiry {
 
 /// Returns the number of removed keys.
 async fn check(replica: &Replica, clock: &ClusterClock) -> u64 {
-    let is_behind = clock_offset::update(replica, clock, LOCAL).await.is_some_and(|offset| offset < 0);
+    let infers_step = clock_offset::check(replica, clock).await;
     let read =
         replica.inspect(LOCAL, |machine| Some((machine.store().next_expiry()?, machine.store().clock())));
     let Some(((next, time), now)) = read.await.ok().flatten().zip(clock.timestamp_ms()) else { return 0 };
-    // The group recognizes a step by its length, so its clock must not skip otherwise.
-    let is_due = next < now || (is_behind && time + CLOCK_TOLERANCE_MS / 2 < now);
-    if is_due { tick(replica, now).await } else { 0 }
+    // A group that recognizes a step by its length must not skip otherwise.
+    let is_due = next < now || (infers_step && time + CLOCK_TOLERANCE_MS / 2 < now);
+    if !is_due {
+        return 0;
+    }
+    match clock_offset::read_timestamp(replica, clock, Read::Linearizable).await {
+        Ok(Some(time)) => tick(replica, time).await,
+        Ok(None) | Err(_) => 0,
+    }
 }
 
 /// Removes one batch of expired keys, and returns their number.

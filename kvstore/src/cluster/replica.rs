@@ -20,7 +20,7 @@ use paxos::{
 };
 use tokio::sync::{Mutex, watch};
 
-use super::exemptions::Exemptions;
+use super::exemptions::{Exemptions, Seen};
 use super::writer::{Proposal, WriteError, Writer};
 use crate::platform::Platform;
 
@@ -52,8 +52,7 @@ pub(crate) struct Replica {
     pub(crate) memory: OnceLock<GroupMemory>,
     /// Each update of the memory limit renews the group's credit, so writers that find it outdated share one update.
     pub(crate) updating_limit: Mutex<()>,
-    /// The group's [clock offset](super::clock_offset) at this node's last linearizable read of it.
-    pub(super) clock_offset: watch::Sender<Option<i64>>,
+    pub(super) clock_offset: watch::Sender<Option<Seen>>,
     pub(super) exemptions: Arc<Exemptions>,
 }
 

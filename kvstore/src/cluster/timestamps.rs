@@ -2,7 +2,8 @@
 //!
 //! A group's clock advances only with timestamps, so after an outage it still shows keys that have expired. Any command may be the
 //! first, and therefore needs a timestamp. Once one has succeeded, the local replica shows when the next key can expire, and
-//! commands that do not use the time are *exempt* until shortly after that.
+//! commands that do not use the time are *exempt* until shortly after that. None is exempt while a step of cluster time is
+//! pending, because a command that uses the time has a provisional timestamp, which may be from after the step.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -47,13 +48,20 @@ impl Stamp {
             return;
         }
         let exemptions = Arc::clone(&replica.exemptions);
-        let next = replica
-            .inspect(LOCAL, |machine| Some(machine.store().next_expiry()?.max(machine.store().clock())));
+        let next = replica.inspect(LOCAL, |machine| {
+            let store = machine.store();
+            (store.next_expiry().map(|next| next.max(store.clock())), store.clock_offset() < 0)
+        });
         // The state machine may be busy for seconds.
         tokio::spawn(async move {
-            if let Ok(next) = next.await {
+            if let Ok((next, is_step_pending)) = next.await {
                 let overdue = next.map_or(0, |next| time.saturating_sub(next));
-                exemptions.of(read).store((wall + MAX_OVERDUE_MS).saturating_sub(overdue), Relaxed);
+                let until = if is_step_pending {
+                    wall.saturating_sub(1)
+                } else {
+                    (wall + MAX_OVERDUE_MS).saturating_sub(overdue)
+                };
+                exemptions.of(read).store(until, Relaxed);
             }
             exemptions.is_renewing.store(false, Relaxed);
         });
@@ -110,7 +118,9 @@ impl Cluster {
                 if !uses_time || self.renew_timestamps(replica, writes) {
                     return Some(stamp);
                 }
-                Box::pin(clock_offset::refresh(replica, self.peers.clock()?)).await;
+                let clock = self.peers.clock()?;
+                sleep(clock.settles_in()).await;
+                Box::pin(clock_offset::correct(replica, clock)).await;
                 if self.renew_timestamps(replica, writes) {
                     return Some(stamp);
                 }
@@ -136,10 +146,8 @@ impl Cluster {
     /// Fails unless the group knows how far cluster time is from the date. Otherwise a key could expire early.
     fn renew_timestamps(&self, replica: &Replica, writes: &mut [Proposal]) -> bool {
         let version = self.version.active();
-        let Some((clock, time)) = self.peers.clock().and_then(|clock| Some((clock, clock.timestamp_ms()?)))
-        else {
-            return false;
-        };
+        let Some(clock) = self.peers.clock() else { return false };
+        let Some(time) = clock_offset::timestamp(replica, clock) else { return false };
         writes.iter_mut().filter(|write| write.has_time()).for_each(|write| write.stamp(time));
         version < op::SET_CLOCK_LEAD.since || clock_offset::is_current(replica, clock, version)
     }
@@ -147,17 +155,18 @@ impl Cluster {
     async fn wait_for_time(&self, replica: &Replica, read: Read) -> Option<Stamp> {
         while replica.halted().is_none() && !self.is_restoring() {
             let wall = self.wall_ms();
-            match self.has_ttls(replica, read).await {
-                Ok(true) => {
-                    if let Some(time) = self.peers.clock()?.timestamp_ms() {
-                        return Some(Stamp { time, wall, read });
-                    }
-                }
-                Err(ReadError::Expired | ReadError::ReadersBusy | ReadError::Overloaded { .. }) => {}
+            let time = match self.has_ttls(replica, read).await {
+                Ok(true) => clock_offset::read_timestamp(replica, self.peers.clock()?, read).await,
                 Ok(false) => {
                     replica.exemptions.of(read).store(wall + MAX_OVERDUE_MS, Relaxed);
                     break;
                 }
+                Err(error) => Err(error),
+            };
+            match time {
+                Ok(Some(time)) => return Some(Stamp { time, wall, read }),
+                Ok(None)
+                | Err(ReadError::Expired | ReadError::ReadersBusy | ReadError::Overloaded { .. }) => {}
                 // The command fails likewise.
                 Err(_) => break,
             }

@@ -1,4 +1,4 @@
-//! Compares TTLs with those of Redis, while machines sleep, pause, stop and are corrected, and all wall clocks agree.
+//! Compares TTLs and the idle times of stream entries with those of Redis, while machines sleep, pause, stop and are corrected, and all wall clocks agree.
 //!
 //! Redis expires a key by the wall clock. Here it may live longer by a bound, but never shorter.
 
@@ -24,12 +24,20 @@ const MAX_LATENESS: Duration = SECOND;
 const PRECISION: Duration = Duration::from_millis(50);
 /// How long a step is pending, and how long the nodes take to agree on it.
 const GRACE_PERIOD: Duration = Duration::from_secs(62);
+const DELIVER: &str = concat!(
+    "redis.call('xgroup','create',KEYS[1],'group','$','mkstream');redis.call('xadd',KEYS[1],'*','job',1);",
+    "return(#redis.call('xreadgroup','group','group','worker','streams',KEYS[1],'>'))"
+);
+/// How long after a pause, with its election, a node must accept writes again.
+const MAX_STALL: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Relative,
     Absolute,
     Field,
+    /// A pending entry, which counts as expired once it is idle for that long.
+    Delivery(Duration),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -108,6 +116,15 @@ impl Model<'_> {
             ClockEvent::Correction | ClockEvent::CorrectionAndRestart => {
                 self.jump(length * (1 << fastrand::u32(..12)));
             }
+            ClockEvent::CorrectionAndPauses => {
+                self.jump(Duration::from_millis(fastrand::u64(1_000..2_000)));
+                for _ in 0..3 {
+                    pause(2_000..4_000).await;
+                    // Like a slow script, which occupies every replica.
+                    advance(length).await;
+                    self.be_first_client(first, MAX_STALL).await?;
+                }
+            }
             ClockEvent::LongSleep => {
                 self.stopped.replace(all.clone());
                 sleep(Duration::from_mins(10)).await;
@@ -123,7 +140,7 @@ impl Model<'_> {
                 cluster.start_node(all[0]);
             }
         }
-        self.be_first_client(first).await?;
+        self.be_first_client(first, GRACE_PERIOD).await?;
         if self.pending.get().is_none() {
             return Ok(());
         }
@@ -141,7 +158,7 @@ impl Model<'_> {
         cluster.wait_until_ready().await?;
         sleep(SECOND).await;
         self.pending.set(None);
-        self.be_first_client(first).await
+        self.be_first_client(first, GRACE_PERIOD).await
     }
 
     fn jump(&self, by: Duration) {
@@ -181,18 +198,18 @@ impl Model<'_> {
     }
 
     /// Sends commands of all kinds as soon as `node` takes them.
-    async fn be_first_client(&self, node: u64) -> Result<(), String> {
+    async fn be_first_client(&self, node: u64, limit: Duration) -> Result<(), String> {
         let began = Instant::now();
         loop {
             let names: Vec<_> = self.keys.borrow().keys().rev().take(8).copied().collect();
             let checks = try_join_all(names.into_iter().map(|name| self.check(node, name)));
             let (checked, set) = tokio::join!(biased; checks, join_all([0; 3].map(|_| self.set(node))));
             checked?;
+            if began.elapsed() > limit {
+                return Err(format!("node {node} accepts no write for {limit:?}"));
+            }
             if set.contains(&true) {
                 return Ok(());
-            }
-            if began.elapsed() > GRACE_PERIOD {
-                return Err(format!("node {node} accepts no write"));
             }
             pause(1..10).await;
         }
@@ -220,11 +237,12 @@ impl Model<'_> {
         );
         let millis = ttl.as_millis();
         let sent = self.date();
-        let kind = [Kind::Relative, Kind::Absolute, Kind::Field][fastrand::usize(..3)];
+        let kind = [Kind::Relative, Kind::Absolute, Kind::Field, Kind::Delivery(ttl)][fastrand::usize(..4)];
         let line = match kind {
             Kind::Relative => format!("SET ttl:{name} 1 PX {millis}"),
             Kind::Absolute => format!("SET ttl:{name} 1 PXAT {}", (START + sent + ttl).as_millis()),
             Kind::Field => format!("HSETEX ttl:{name} PX {millis} FIELDS 1 field 1"),
+            Kind::Delivery(_) => format!("EVAL {DELIVER} 1 ttl:{name}"),
         };
         let is_set =
             self.cluster.send(node, &line).await.is_ok_and(|reply| !matches!(reply, Value::Error(_)));
@@ -247,6 +265,7 @@ impl Model<'_> {
             sent > key.latest + MAX_LATENESS + pending.map_or(Duration::ZERO, |(length, _)| length);
         // A write that finds the key would give it the TTL that it has left.
         let line = match (key.kind, fastrand::u8(..if is_overdue { 3 } else { 2 })) {
+            (Kind::Delivery(ttl), _) => format!("XPENDING ttl:{name} group IDLE {} - + 1", ttl.as_millis()),
             (Kind::Field, 2) => format!("HDEL ttl:{name} field"),
             (Kind::Field, _) => format!("HEXISTS ttl:{name} field"),
             (_, 0) => format!("GET ttl:{name}"),
@@ -255,6 +274,7 @@ impl Model<'_> {
         };
         let exists = match self.cluster.send(node, &line).await {
             Err(_) | Ok(Value::Error(_)) => return Ok(()),
+            Ok(Value::Array(idle)) if matches!(key.kind, Kind::Delivery(_)) => idle.is_empty(),
             Ok(Value::Array(found)) => !found.is_empty(),
             Ok(reply) => reply.to_text() == "1",
         };

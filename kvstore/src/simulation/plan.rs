@@ -40,6 +40,8 @@ pub(super) enum ClockEvent {
     Correction,
     /// Likewise, and all nodes restart before the step.
     CorrectionAndRestart,
+    /// Likewise by a second or two, and longer pauses follow before the step.
+    CorrectionAndPauses,
     /// Likewise by so much that the step needs an operator.
     LongSleep,
     /// One node is down, and the clocks of another run fast.

@@ -184,8 +184,16 @@ fn no_command_sees_an_expired_key_after_an_outage_or_a_pause() {
 fn a_ttl_that_is_set_after_a_sleep_lasts_through_the_step() {
     let events = [ClockEvent::Correction, ClockEvent::Suspension, ClockEvent::CorrectionAndRestart];
     compare_ttls(&events, 1..2, None).inspect(|failure| panic!("{failure}"));
-    let found = compare_ttls(&events, 1..2, Some(Bug::LagIsNotLogged));
-    assert!(found.as_ref().is_some_and(|it| it.contains(" a key that has ")), "{found:?}");
+    for bug in [Bug::LagIsNotLogged, Bug::StepIsNotLogged] {
+        let found = compare_ttls(&events, 1..2, Some(bug));
+        assert!(found.as_ref().is_some_and(|it| it.contains(" a key that has ")), "{bug:?}: {found:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pause_while_a_step_is_pending_extends_no_ttl_and_stalls_no_write() {
+    compare_ttls(&[ClockEvent::CorrectionAndPauses], 0..1, None).inspect(|failure| panic!("{failure}"));
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(crate) struct Moment {
     pub(crate) gap_ms: (u64, u64),
     /// Where the last step has ended.
     pub(crate) stepped_to_ms: u64,
-    /// Whether the last gap has caught up with the date.
+    /// Whether the time has jumped in the last gap.
     pub(crate) is_correction: bool,
 }
 
@@ -62,6 +62,18 @@ impl ClusterClock {
     pub fn step_to_date(&self) -> Option<Duration> {
         self.0.synchronize_time();
         self.0.time.step_to_date()
+    }
+
+    /// What [`step_to_date`](Self::step_to_date) would return now.
+    pub fn pending_step(&self) -> Option<Duration> {
+        self.0.synchronize_time();
+        self.0.time.rule().pending_step().map(duration)
+    }
+
+    /// The cluster time at which this node's time has started, or has last jumped forward. A pause is no jump. If two calls return the
+    /// same, the timestamps between them differ by the time that has passed.
+    pub fn jumped_to_ms(&self) -> u64 {
+        millis(self.0.time.rule().gap().jumped_to)
     }
 
     /// The most credible calendar time. It is cluster time, unless that has been ahead of the wall clocks for a minute, so it
@@ -100,7 +112,7 @@ impl ClusterClock {
     pub(crate) fn moment_after(&self, logged_ms: u64) -> Option<Moment> {
         let read = || {
             self.0.time.read(|rule, reading| {
-                let Gap { began, ended, stepped_to, is_correction } = rule.gap();
+                let Gap { began, ended, stepped_to, is_correction, .. } = rule.gap();
                 let timestamp = rule.timestamp(reading);
                 let now = timestamp.or_else(|| rule.last_verified(reading))?;
                 Some(Moment {
@@ -120,6 +132,11 @@ impl ClusterClock {
         self.0.time.note_logged(micros(Duration::from_millis(logged_ms)));
         self.0.synchronize_time();
         read()
+    }
+
+    /// For a service, whose stored times cannot be moved at a step.
+    pub(crate) fn follow_date_at_once(&self) {
+        self.0.time.follow_date_at_once();
     }
 
     pub(crate) fn steps(&self) -> watch::Receiver<()> {

@@ -13,6 +13,7 @@ use std::{
 
 use tokio::sync::oneshot;
 
+pub use super::clock::is_clock_paused;
 use super::{
     builder::NodeBuilder,
     event::Event,

@@ -167,7 +167,7 @@ impl Node {
         for finding in &recovered.findings {
             tracing::warn!(node = %identity.node, ?finding, "the store found an anomaly during recovery");
         }
-        let clock = Clock { origin: Instant::now() };
+        let clock = if config.replica.lease.is_some() { Clock::start_unslewed() } else { Clock::start() };
         let counted = Arc::clone(&routes);
         let count_fault = move || counted.all().iter().for_each(|group| group.metrics.alarms.increment());
         let alarms = Arc::new(Alarms::new(identity.node, None, count_fault));
@@ -177,7 +177,7 @@ impl Node {
             clock,
             Timekeeper::new(
                 identity.node,
-                (clock, distortion),
+                (Clock::start_unslewed(), distortion),
                 wall_clock,
                 config.replica.heartbeat_interval,
                 Arc::clone(&alarms),

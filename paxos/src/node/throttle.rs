@@ -91,7 +91,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn transfers_share_the_rate_limit_and_idle_time_earns_no_credit() {
         let began = Instant::now();
-        let clock = Clock { origin: began };
+        let clock = Clock::Tokio(began);
         let throttle = Throttle::new(1_000, Throttled::Always);
         for (bytes, begins_at) in [(100, 0), (500, 100), (0, 600), (100, 600), (1, 700)] {
             let permit = throttle.permit(clock).await;
@@ -109,7 +109,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_limit_under_load_charges_only_chunks_that_follow_a_request() {
         let began = Instant::now();
-        let clock = Clock { origin: began };
+        let clock = Clock::Tokio(began);
         let throttle = Throttle::new(1_000, Throttled::UnderLoad);
         for (has_served, begins_at) in
             [(false, 0), (false, 0), (true, 0), (true, 100), (false, 200), (true, 200)]
@@ -125,7 +125,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn without_a_rate_limit_transfers_never_wait() {
-        let clock = Clock { origin: Instant::now() };
+        let clock = Clock::Tokio(Instant::now());
         let throttle = Throttle::new(0, Throttled::Always);
         let one = throttle.permit(clock).await;
         let other = throttle.permit(clock).await;
@@ -136,7 +136,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_cancelled_read_releases_the_throttle() {
-        let clock = Clock { origin: Instant::now() };
+        let clock = Clock::Tokio(Instant::now());
         let throttle = Throttle::new(1, Throttled::Always);
         throttle.used(throttle.permit(clock).await, clock, 1_000);
         throttle.run(clock, tokio::task::yield_now(), async { panic!("the read was cancelled") }).await;

@@ -75,7 +75,7 @@ impl Timekeeper {
 
     /// The clock of the heartbeats.
     pub(super) fn monotonic(&self) -> Time {
-        let elapsed = self.monotonic.origin.elapsed();
+        let elapsed = self.monotonic.now().since_origin();
         Time::at(self.distortion.as_ref().map_or(elapsed, |distort| distort(elapsed)))
     }
 
@@ -114,6 +114,10 @@ impl Timekeeper {
             let suspended = if reading.was_interrupted() { 0 } else { micros(lock(&self.suspension).take()) };
             rule.synchronize(reading, &Surroundings { own: self.node, peers, groups: voters, suspended });
         });
+    }
+
+    pub(super) fn follow_date_at_once(&self) {
+        self.rule_mut().follow_date_at_once();
     }
 
     pub(super) fn step_to_date(&self) -> Option<Duration> {

@@ -378,7 +378,7 @@ async fn wrong_clocks(cluster: &Arc<Cluster>, shard: GroupId, nodes: u64, millis
     }
 }
 
-/// What happens while the nodes step, one after the other, to clocks that have been ahead for a minute.
+/// What happens while the nodes step, one after the other, to clocks that have been far ahead for a minute.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum DuringStep {
     /// The leader has stepped, and a follower that has not gets a call.
@@ -403,7 +403,7 @@ async fn step(cluster: &Arc<Cluster>, shard: GroupId, event: DuringStep) {
         DuringStep::LastingSilence => (first, 9 * SECOND / 2),
     };
     let began = Instant::now();
-    cluster.hardware.values().for_each(|hardware| _ = hardware.clock_error.send_replace(10_000));
+    cluster.hardware.values().for_each(|hardware| _ = hardware.clock_error.send_replace(16 * 3_600_000));
     // A restart makes a node count the minute again.
     let releases = cluster.releases.lock().unwrap().clone();
     for (node, release) in releases.into_iter().filter(|(node, _)| *node != first) {

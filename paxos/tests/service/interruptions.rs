@@ -31,6 +31,8 @@ pub(crate) enum Interruption {
     Slewing,
     /// All wall clocks were two hours behind.
     LateCorrection,
+    /// Likewise by any amount, and all processes are paused soon afterwards.
+    CorrectionAndPause,
     /// All were suspended for so long that the step needs an operator.
     LongSleep,
 }
@@ -71,6 +73,7 @@ impl Interruption {
                 marks.take_for(10 * SECOND).await;
             }
             Self::LateCorrection => correct_late(&mut marks, 2 * HOUR).await,
+            Self::CorrectionAndPause => correct_and_pause(&mut marks).await,
             Self::LongSleep => {
                 sleep(10 * MINUTE).await;
                 correct_late(&mut marks, 16 * HOUR).await;
@@ -166,7 +169,31 @@ async fn jump(marks: &mut Marks<'_>, node: u64) {
     marks.check_time(Duration::ZERO);
 }
 
-/// Leases, queries and idempotency keys from before and during the pending step last through it.
+/// From the correction on, `now() + duration` is never reached early, and calls keep being answered.
+async fn correct_and_pause(marks: &mut Marks<'_>) {
+    let Marks { cluster, shard, .. } = *marks;
+    let caller = cluster.any_caller(shard).await;
+    let by_ms = 1_000 << fastrand::u32(..15);
+    cluster.hardware.values().for_each(|it| _ = it.clock_error.send_replace(by_ms));
+    let mut first = None;
+    for round in 0..70 {
+        if round == 10 {
+            advance(3 * SECOND).await;
+        }
+        let sent = Instant::now();
+        marks.take(None).await;
+        let read = async || caller.handle.query(&Query::Time).await.ok();
+        let now = Duration::from_millis(eventually("a query succeeds", read).await);
+        assert!(sent.elapsed() < 8 * SECOND, "a call and a query take {:?}", sent.elapsed());
+        let (began, start) = *first.get_or_insert((sent, now));
+        let counted = now.saturating_sub(start);
+        let passed = began.elapsed();
+        assert!(counted <= passed * 1_001 / 1_000 + PRECISION, "{passed:?} count as {counted:?}");
+        sleep(SECOND).await;
+    }
+}
+
+/// Leases, queries and idempotency keys from before and after the correction last through the step.
 async fn correct_late(marks: &mut Marks<'_>, by: Duration) {
     let Marks { cluster, shard, .. } = *marks;
     let caller = cluster.any_caller(shard).await;

@@ -280,6 +280,12 @@ fn leases_and_idempotency_keys_last_through_a_late_correction() {
 
 #[test]
 #[ignore = "slow"]
+fn a_duration_that_begins_after_a_correction_lasts_as_long_as_asked() {
+    search_with(&[Episode::Interrupted(Interruption::CorrectionAndPause)]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_long_sleep_needs_one_command() {
     for seed in search::seeds(0..1) {
         run(seed, vec![Episode::Interrupted(Interruption::LongSleep)]);

@@ -106,6 +106,7 @@ const MEMBER: &[Subcommand] = &[
     Subcommand::new("remove", -3, "<id>", "Remove a node").admin(),
     Subcommand::new("replace", -5, "<id> <new-id> <host:port>", "Replace a node with a new one").admin(),
     Subcommand::new("step-time", 2, "", "Step cluster time forward to the clocks of most nodes").admin(),
+    Subcommand::new("time-lag", 2, "", "Return the length of the step that STEP-TIME would take").admin(),
     Subcommand::new("update", -4, "<id> <host:port>", "Change a node's peer address").admin(),
 ];
 
@@ -153,6 +154,9 @@ async fn member(cx: &mut Context<'_>) -> HandlerResult {
     }
     if cx.subcommand == "step-time" {
         return execute(cx, Action::StepTime, 2).await;
+    }
+    if cx.subcommand == "time-lag" {
+        return execute(cx, Action::TimeLag, 2).await;
     }
     let node = node_id(cx.args.get(2))?;
     if cx.subcommand == "adopt" {

@@ -28,8 +28,8 @@ use crate::planted::{self, Bug};
 
 /// All nodes must agree on it, so no release may lengthen it.
 const DURATION: Duration = Duration::from_secs(1);
-/// [`DURATION`] as measured by another node, whose clock may run faster.
-pub(super) const MAX_DURATION: Duration = Duration::from_millis(1100);
+/// [`DURATION`] as measured by another node, whose clock may run faster. NTP can slew either clock by 8.3%.
+pub(super) const MAX_DURATION: Duration = Duration::from_millis(1200);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 /// A lease that is not used for this long is no longer renewed, so that the first group can quiesce.
 const MAX_IDLE: Duration = Duration::from_mins(1);

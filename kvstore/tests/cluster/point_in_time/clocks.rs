@@ -174,7 +174,7 @@ fn a_ttl_from_after_a_jump_survives_a_restore_and_the_step_of_an_operator() {
         restored
     };
     let restored = [restore(&backup), restore(&archive.url)];
-    run(&["member", "step-time"]);
+    assert!(run(&["member", "step-time"]).contains("stepped by 1 d 0 h"));
     for cluster in restored.iter().chain([&cluster]) {
         eventually(
             "the old key expires",

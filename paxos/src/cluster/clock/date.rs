@@ -38,10 +38,6 @@ impl Leads {
         self.last_agreed_at = None;
     }
 
-    pub(super) fn is_behind(&self) -> bool {
-        self.steady.is_some_and(|(_, lead)| lead < 0)
-    }
-
     pub(super) fn is_step_due(&self, now: Micros) -> bool {
         self.steady
             .is_some_and(|(since, lead)| lead < 0 && now - since >= GRACE_PERIOD && self.may_step(-lead))

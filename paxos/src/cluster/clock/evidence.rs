@@ -20,7 +20,7 @@ pub(super) const SECOND: Micros = 1_000_000;
 pub(crate) const TOLERANCE: Micros = SECOND / 2;
 /// Steering makes a duration longer by at most 1%.
 pub(super) const SLOWDOWN: Micros = 101;
-/// It makes one shorter by at most 0.1%, which is twice the drift that NTP corrects.
+/// It makes one shorter by at most 0.1%, which is twice the drift of any usable oscillator.
 pub(super) const SPEEDUP: Micros = 1_000;
 /// The end of the year 9999.
 const MAX: Duration = Duration::from_millis(253_402_300_799_999);

@@ -22,6 +22,7 @@ mod agreement;
 mod anchor;
 mod date;
 mod evidence;
+mod follower;
 mod rule;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 //!
 //! 1. If this machine's clocks have jumped, or it has lost its peers, its time is interrupted.
 //! 2. The time is the median of the nodes' times. Interrupted nodes count only if all are, and then most were out.
-//! 3. It steps to a later time in the log, or to a later date that has persisted.
+//! 3. It steps to a later time in the log, or to a later date that has persisted. A service does not wait for that.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::time::Duration;
@@ -12,6 +12,7 @@ use super::{
     anchor::Anchor,
     date::{Alarm, Leads, MAX_CORRECTION},
     evidence::{Interval, Micros, Reading, Received, SECOND, Sample, Surroundings, TOLERANCE, micros},
+    follower::Follower,
 };
 use crate::{
     planted::{self, Bug},
@@ -41,6 +42,8 @@ pub(crate) struct Clock {
     jumped_at: Micros,
     /// When the peers have reported whether their wall clocks have jumped together with the local one.
     settles_at: Micros,
+    /// Set once the node runs a service.
+    follower: Option<Follower>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +60,9 @@ pub(crate) struct Gap {
     pub(crate) ended: Micros,
     /// Where the last step of any node has ended. A node that has missed it has no vote on the time.
     pub(crate) stepped_to: Micros,
-    /// Whether it has caught up with the date, so that less time may have passed.
+    /// Where this node's time has started or last jumped. Unlike the end of an outage, that has skipped some time.
+    pub(crate) jumped_to: Micros,
+    /// Whether the time has jumped in it, so that less may have passed.
     pub(crate) is_correction: bool,
 }
 
@@ -84,6 +89,14 @@ impl Clock {
             skew: None,
             jumped_at: 0,
             settles_at: 0,
+            follower: None,
+        }
+    }
+
+    /// See [`Follower`].
+    pub(crate) fn follow_date_at_once(&mut self) {
+        if !planted::is(Bug::ServiceAwaitsPersistentDate) {
+            self.follower.get_or_insert_default();
         }
     }
 
@@ -116,7 +129,8 @@ impl Clock {
         let awaits_peer = time < stepped_to + TIMEOUT
             && self.reports.values().any(|it| it.stepped_to < stepped_to)
             && !planted::is(Bug::StepIsRecordedAtOnce);
-        (!awaits_peer).then_some(time)
+        let awaits_step = self.follower.is_some_and(|follower| follower.holds_commands(reading));
+        (!awaits_peer && !awaits_step).then_some(time)
     }
 
     /// The most credible calendar time. Unlike cluster time, it also follows a date that has gone back and persisted.
@@ -174,15 +188,22 @@ impl Clock {
         self.logged = self.logged.max(time);
     }
 
+    /// The length of a step to the date, or `None` if the date is unknown.
+    pub(crate) fn pending_step(&self) -> Option<Micros> {
+        let lag = -self.lead().filter(|_| self.interruption.is_none())?;
+        Some(if lag < TOLERANCE { 0 } else { lag })
+    }
+
     /// For an operator who vouches for the date. Returns the length of the step, or `None` if the date is unknown.
     pub(crate) fn step_to_date(&mut self) -> Option<Micros> {
-        let lag = -self.lead().filter(|_| self.interruption.is_none())?;
+        let lag = self.pending_step()?;
         let anchor = self.anchor.as_mut()?;
-        if lag < TOLERANCE || planted::is(Bug::LongStepIsRefused) {
+        if lag == 0 || planted::is(Bug::LongStepIsRefused) {
             return Some(0);
         }
         let from = core::mem::replace(&mut anchor.time, anchor.date);
         self.note_step(from, from + lag, from + lag);
+        self.gap.jumped_to = from + lag;
         Some(lag)
     }
 
@@ -198,6 +219,7 @@ impl Clock {
             self.interrupt(own, true);
         }
         let was_verified = self.interruption.is_none();
+        let expected = own.map(|own| own.time);
         if let Some(own) = own.as_mut().filter(|own| !was_verified && self.logged - own.time >= TOLERANCE) {
             own.time = self.logged;
         }
@@ -213,11 +235,16 @@ impl Clock {
         let mut anchor = Anchor { reading, time, date: date.unwrap_or(last_known) };
         if agreed.is_some() {
             date.into_iter().for_each(|date| self.leads.note(time - date, reading.before));
+            self.follower.iter_mut().for_each(|follower| follower.note(anchor, &sample));
             if let Some(later) = self.due_step(anchor, &sample) {
                 self.note_step(time, later, later);
                 anchor.time = later;
                 anchor.date = date.unwrap_or(later);
             }
+        }
+        // The time of a peer that has stepped by the tolerance is known only roughly.
+        if expected.is_none_or(|expected| anchor.time - expected >= TOLERANCE / 2) {
+            self.gap.jumped_to = anchor.time;
         }
         self.anchor = Some(anchor);
     }
@@ -237,6 +264,11 @@ impl Clock {
             own.date += slept;
             self.jumped_at = reading.after;
             self.reports.clear();
+            if let Some(follower) =
+                self.follower.as_mut().filter(|_| last.wall_jump(reading) - slept >= TOLERANCE)
+            {
+                follower.note_jump(reading);
+            }
             self.interrupt(Some(last), last.elapsed(reading) + slept >= TIMEOUT);
         }
         Some(own)
@@ -304,15 +336,17 @@ impl Clock {
             };
             return later.filter(is_plausible).or(Some(self.logged));
         }
-        (sample.has_majority && self.leads.is_step_due(reading.before)).then_some(date)
+        let has_persisted = sample.has_majority && self.leads.is_step_due(reading.before);
+        (has_persisted || self.follower.is_some_and(|follower| follower.is_step_due(reading))).then_some(date)
     }
 
     fn note_step(&mut self, from: Micros, to: Micros, stepped_to: Micros) {
         self.gap.extend(from, to);
         self.gap.stepped_to = stepped_to;
         if to - from >= TOLERANCE {
-            self.gap.is_correction |= self.leads.is_behind();
+            self.gap.is_correction = true;
             self.leads.forget();
+            self.follower.iter_mut().for_each(Follower::note_step);
         }
     }
 }

@@ -255,6 +255,7 @@ fn spawn_tasks(
     topic_of: fn(&[u8]) -> Option<Topic>,
 ) -> Local {
     let Gate { group, liveness, published, .. } = gate.clone();
+    gate.clock.follow_date_at_once();
     let _ = published.clock.set(gate.clock.clone());
     tokio::spawn(gate.clone().raise_version());
     tokio::spawn(gate.clone().settle_versions());

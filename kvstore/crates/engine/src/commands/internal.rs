@@ -29,10 +29,6 @@ operations! {
     PLACE = writes(702, place);
     /// Removes stored settings: `name+`.
     RESET_SETTINGS = writes(611, reset_settings);
-    /// Stores how far the group's clock is ahead of the date: `milliseconds`.
-    SET_CLOCK_LEAD = writes(740, set_clock_lead);
-    /// Like `SET_CLOCK_LEAD`, but the number is negative for a clock that is behind.
-    SET_CLOCK_OFFSET = writes(760, set_clock_offset).timed();
     /// Stores settings: `(name value)+`.
     SET_SETTINGS = writes(610, set_settings);
     /// Returns the number of keys, their size, the revision, and the number of keys with a TTL.
@@ -123,17 +119,6 @@ fn tick(ctx: &mut Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome
         });
     }
     reply_count(reply, removed as u64)
-}
-
-fn set_clock_lead(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    ctx.store_mut().clock_lead = integer_in(operands.required()?).ok_or(CommandError::NotAnInteger)?;
-    reply_ok(reply)
-}
-
-fn set_clock_offset(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let offset = number::integer(operands.required()?).ok_or(CommandError::NotAnInteger)?;
-    ctx.store_mut().set_clock_offset(offset);
-    reply_ok(reply)
 }
 
 fn next_expiry(ctx: &Context<'_>, _: Operands<'_>, reply: &mut BytesMut) -> Outcome {

@@ -7,6 +7,7 @@
 #![allow(clippy::unnecessary_wraps, reason = "all handlers have the same type")]
 
 pub(crate) mod bitmap;
+pub(crate) mod clock;
 pub(crate) mod common;
 pub(crate) mod eviction;
 pub(crate) mod function;

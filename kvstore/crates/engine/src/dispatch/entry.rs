@@ -4,10 +4,12 @@ use bytes::BytesMut;
 use paxos::MachineError;
 
 use super::{dispatcher::Dispatcher, import, memory, registry};
+use crate::commands::clock::postpone_new_ttls;
 use crate::exec::{Context, Dispatch, EventBuffer, LookupCounters, cost};
+use crate::op;
 use crate::spec::{ClusterVersion, CommandError, Header, Opcode, codec, finish_reply, invalid};
 use crate::store::{Lag, Store};
-use crate::types::{HashMut, changes};
+use crate::types::changes;
 
 /// Applies one log entry and writes its reply to the empty buffer `reply`. Returns the cost units used.
 ///
@@ -33,8 +35,8 @@ pub(crate) fn apply_entry(
         return Ok(0);
     };
     let operation = registry::by_opcode(code).ok_or_else(|| MachineError::new(unknown_opcode(code)))?;
-    if store.lag.is_some() {
-        keep_new_ttls(store, header.time);
+    if store.lag().is_some() {
+        infer_step(store, code, header.time);
     }
     store.advance(header.time);
     if let Err(error) = import::admit(store, operation, &operands) {
@@ -64,17 +66,16 @@ pub(crate) fn apply_entry(
     Ok(budget - ctx.budget())
 }
 
-/// If an entry with this timestamp steps the clock to the date, the keys that were written during the lag move along.
+/// Before cluster version 9, an entry takes a pending step if its timestamp is far enough ahead.
 #[cold]
-fn keep_new_ttls(store: &mut Store, timestamp: Option<u64>) {
-    let Some((lag, by)) = store.lag.zip(timestamp.and_then(|timestamp| store.step_at(timestamp))) else {
-        return;
-    };
-    let clock = store.clock();
-    for (_, keyspace) in store.databases_mut() {
-        keyspace.postpone(lag, by, |tables| HashMut { tables, clock }.postpone(by));
+fn infer_step(store: &mut Store, code: Opcode, timestamp: Option<u64>) {
+    // A node may propose the older operation just before the version is raised.
+    let may_step = store.behavior().infers_steps || code == op::SET_CLOCK_OFFSET.code;
+    let Some((lag, timestamp)) = store.lag().zip(timestamp).filter(|_| may_step) else { return };
+    if let Some(by) = lag.inferred_step(timestamp.saturating_sub(store.now())) {
+        postpone_new_ttls(store, by);
+        store.set_lag(Some(Lag { since: store.revision() + 1, ..lag }));
     }
-    store.lag = Some(Lag { since: store.revision() + 1, ..lag });
 }
 
 /// Answers a query in the empty buffer `reply`. Returns the cost units used. `seed` drives random choices,

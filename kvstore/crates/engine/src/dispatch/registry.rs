@@ -17,7 +17,7 @@ macro_rules! register {
 }
 
 register! {
-    commands::bitmap::bitfield, commands::bitmap::bits, commands::eviction, commands::function,
+    commands::bitmap::bitfield, commands::bitmap::bits, commands::clock, commands::eviction, commands::function,
     commands::generic::dump, commands::generic::expire, commands::generic::keys, commands::generic::object,
     commands::generic::scan, commands::generic::sort, commands::geo::basic, commands::geo::search,
     commands::hash::basic, commands::hash::expire, commands::hash::with_ttl, commands::hyperloglog,

@@ -267,6 +267,18 @@ impl<'a> Context<'a> {
         self.header.time.map(|_| self.now()).ok_or(CommandError::ClockNotSet)
     }
 
+    /// Like [`now`](Self::now), for the IDs and delivery times of streams. While a step is pending it is the date, so that the
+    /// step does not age them.
+    pub(crate) fn stream_now(&self) -> u64 {
+        let lag = self.store().lag().filter(|_| self.behavior().dates_streams);
+        self.now().saturating_add(lag.map_or(0, |lag| lag.millis))
+    }
+
+    /// Likewise for [`time`](Self::time).
+    pub(crate) fn stream_time(&self) -> Outcome<u64> {
+        self.time().map(|_| self.stream_now())
+    }
+
     /// A pseudorandom number below `end`.
     pub(crate) fn random_below(&self, end: usize) -> usize {
         self.random.set(self.random.get().wrapping_add(1));

@@ -180,7 +180,7 @@ pub(super) fn write(
             out.section(CLOCK_LEAD, 1)?;
             out.number(store.clock_lead)?;
         }
-        if let Some(Lag { millis, since }) = store.lag {
+        if let Some(Lag { millis, since }) = store.lag() {
             out.section(CLOCK_LAG, 1)?;
             out.number(millis)?;
             out.number(since)?;
@@ -321,11 +321,15 @@ fn read_sections(
     let clock = from.take_u64()?;
     let revision = from.take_u64()?;
     store.set_clock_and_revision(clock, revision);
+    let mut lag = None;
     loop {
         let kind = from.take_u64()?;
         let count = from.take_u64()?;
         match kind {
-            END => return Ok(store),
+            END => {
+                lag.into_iter().for_each(|lag| store.restore_lag(lag));
+                return Ok(store);
+            }
             DATABASE => {
                 let number = u8::try_from(from.take_u64()?)
                     .map_err(|_| invalid("invalid database number in the snapshot"))?;
@@ -343,7 +347,7 @@ fn read_sections(
             FUNCTIONS => store.functions = read_functions(from, count)?,
             CHANGES => store.changes = read_changes(from, count)?,
             CLOCK_LEAD => store.clock_lead = from.take_u64()?,
-            CLOCK_LAG => store.lag = Some(Lag { millis: from.take_u64()?, since: from.take_u64()? }),
+            CLOCK_LAG => lag = Some(Lag { millis: from.take_u64()?, since: from.take_u64()? }),
             PLACEMENT => {
                 store.placement =
                     Some(Map::from_bytes(&from.take_string()?).map_err(|why| invalid(&why))?.into());

@@ -346,7 +346,7 @@ impl StateMachine for Machine {
         let takes_step =
             || codec::header(command).time.is_some_and(|time| self.store.step_at(time).is_some());
         let may_be_slow = is_slow(command)
-            || self.store.lag.is_some() && takes_step()
+            || self.store.lag().is_some() && takes_step()
             || self.is_cache_full()
             || self.store.has_unloaded_values() && residency::entry_may_miss(&self.store, command);
         self.is_declared_fast.set(!may_be_slow);

@@ -91,6 +91,10 @@ pub(crate) struct Behavior {
     pub(crate) expires_idempotent_ids: bool,
     /// `DUMP` uses compact encodings and compression.
     pub(crate) compacts_dumps: bool,
+    /// Any entry whose timestamp is far enough ahead takes a pending step of the clock. Otherwise only `SET_CLOCK` does.
+    pub(crate) infers_steps: bool,
+    /// While a step is pending, the IDs and delivery times of streams are dates.
+    pub(crate) dates_streams: bool,
 }
 
 const V1: Behavior = Behavior {
@@ -141,6 +145,8 @@ const V1: Behavior = Behavior {
     copies_whole_streams: false,
     expires_idempotent_ids: false,
     compacts_dumps: false,
+    infers_steps: true,
+    dates_streams: false,
 };
 
 const V2: Behavior = Behavior { has_ttl_options: true, has_only_strings: false, ..V1 };
@@ -216,7 +222,7 @@ const V7: Behavior =
 
 const V8: Behavior = Behavior { compacts_dumps: true, ..V7 };
 
-const V9: Behavior = Behavior { ..V8 };
+const V9: Behavior = Behavior { infers_steps: false, dates_streams: true, ..V8 };
 
 impl Behavior {
     #[inline]

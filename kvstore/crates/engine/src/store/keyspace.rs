@@ -8,6 +8,7 @@ mod copy;
 mod expired;
 mod loader;
 mod slots;
+mod spared;
 mod strings;
 mod sums;
 mod undo;
@@ -18,6 +19,7 @@ pub(crate) use self::loader::Loader;
 pub(super) use self::undo::Mark;
 use self::{
     slots::Slots,
+    spared::Spared,
     sums::Sums,
     undo::{Undo, UndoLog},
 };
@@ -38,6 +40,7 @@ pub struct Keyspace {
     slots: Slots,
     sums: Sums,
     expiry_index: ExpiryIndex,
+    spared: Spared,
     /// The group's replicated clock, in Unix milliseconds. It is advanced by commands that carry a timestamp.
     /// Once it reaches a key's expiry time, the key is invisible to every reader.
     pub clock: u64,
@@ -83,6 +86,7 @@ impl Default for Keyspace {
             slots: Slots::default(),
             sums: Sums::default(),
             expiry_index: ExpiryIndex::default(),
+            spared: Spared::default(),
             clock: 0,
             revision: 0,
             previous: Previous::default(),
@@ -185,6 +189,7 @@ impl Keyspace {
         before.iter().for_each(|before| self.sums.remove(before));
         self.sums.add(&contribution);
         self.expiry_index.update(key, before.and_then(|before| before.next_expiry), contribution.next_expiry);
+        self.spared.note(key, self.revision, contribution.next_expiry.is_some());
     }
 
     /// Stores a new collection or chunked string.
@@ -222,6 +227,7 @@ impl Keyspace {
         let name = HashedKey::of(key);
         let record = self.slots.of_mut(key).take(&name)?;
         self.sums.remove(&record.contribution());
+        self.spared.note(key, self.revision, false);
         Some(record)
     }
 
@@ -231,10 +237,17 @@ impl Keyspace {
         self.revision = other.revision;
     }
 
-    /// An empty keyspace with the same clock, revision, string layout and disk.
+    /// An empty keyspace with the same clock, revision, lag, string layout and disk.
     pub(super) fn empty_like(&self) -> Self {
         let Self { clock, revision, max_flat_bytes, .. } = *self;
-        Self { clock, revision, max_flat_bytes, disk: self.disk.clone(), ..Self::default() }
+        Self {
+            clock,
+            revision,
+            max_flat_bytes,
+            disk: self.disk.clone(),
+            spared: self.spared.clone(),
+            ..Self::default()
+        }
     }
 
     pub(crate) const fn disk(&self) -> Option<&Disk> {

@@ -79,7 +79,7 @@ pub struct Store {
     pub(crate) shards: Shards,
     import: Option<Import>,
     pub(crate) clock_lead: u64,
-    pub(crate) lag: Option<Lag>,
+    lag: Option<Lag>,
     pub(crate) memory: Option<MemoryLimit>,
     pub(crate) changes: Changes,
     /// Only the first group of a cluster that is or was sharded has one.
@@ -244,7 +244,23 @@ impl Store {
     pub(crate) fn set_clock_offset(&mut self, offset: i64) {
         let since = self.lag.map_or(self.revision(), |lag| lag.since);
         self.clock_lead = offset.try_into().unwrap_or(0);
-        self.lag = (offset < 0).then_some(Lag { millis: offset.unsigned_abs(), since });
+        self.set_lag((offset < 0).then_some(Lag { millis: offset.unsigned_abs(), since }));
+    }
+
+    pub(crate) const fn lag(&self) -> Option<Lag> {
+        self.lag
+    }
+
+    /// No key may have a revision from which a new lag spares it.
+    pub(crate) fn set_lag(&mut self, lag: Option<Lag>) {
+        self.lag = lag;
+        self.databases_mut().for_each(|(_, keyspace)| keyspace.spare_from(lag.map(|lag| lag.since)));
+    }
+
+    /// Sets the lag of a snapshot, once its keys are loaded.
+    pub(crate) fn restore_lag(&mut self, lag: Lag) {
+        self.set_lag(Some(lag));
+        self.databases_mut().for_each(|(_, keyspace)| keyspace.find_spared());
     }
 
     /// How much later than their stored times a record and its fields will expire, once the clock has stepped to the date.
@@ -255,7 +271,7 @@ impl Store {
 
     /// The length of the step to the date, if an entry with this timestamp takes it.
     pub(crate) fn step_at(&self, timestamp: u64) -> Option<u64> {
-        self.lag?.step(timestamp.saturating_sub(self.now()))
+        self.lag.filter(|_| self.behavior().infers_steps)?.inferred_step(timestamp.saturating_sub(self.now()))
     }
 
     /// A timestamp for a read, which cannot take a step.
@@ -291,6 +307,11 @@ impl Store {
 
     /// Advances the revision and the clock for the next log entry.
     pub(crate) fn advance(&mut self, timestamp: Option<u64>) {
+        self.advance_to(timestamp, self.revision() + 1);
+    }
+
+    #[inline]
+    pub(crate) fn advance_to(&mut self, timestamp: Option<u64>, revision: u64) {
         let time = timestamp.unwrap_or_default().saturating_sub(self.behavior().clock_lag_ms);
         let mut clock = self.running_clock().max(time);
         match &mut self.import {
@@ -298,7 +319,7 @@ impl Store {
             Some(_) => self.import = None,
             None => {}
         }
-        self.set_clock_and_revision(clock, self.revision() + 1);
+        self.set_clock_and_revision(clock, revision);
     }
 
     pub(crate) const fn import(&self) -> Option<Import> {

@@ -1,6 +1,9 @@
 //! Executes administrative requests on a node.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
+use paxos::node::ClusterClock;
 use paxos::{Group, NodeId, Slot, node::Differences};
 use serde::Serialize;
 
@@ -82,6 +85,7 @@ impl Request {
                 join_all(each.map(dismiss)).await.into_iter().collect::<Result<_, _>>()?
             }
             Action::StepTime => vec![step_time(local)?],
+            Action::TimeLag => vec![measure_step(local, ClusterClock::pending_step)?],
             Action::Skip { slot, command } => {
                 let outcome = poison::skip(only()?, Slot(*slot), command.as_deref(), self.force).await;
                 let not_stuck =
@@ -114,11 +118,19 @@ async fn dismiss(group: &Group) -> Result<Outcome, String> {
 }
 
 fn step_time(local: &Context<'_>) -> Result<Outcome, RequestError> {
-    let step = local.consensus.upgrade().and_then(|node| node.clock().step_to_date()).ok_or_else(|| {
+    let outcome = measure_step(local, ClusterClock::step_to_date)?;
+    Ok(Outcome { changed: Some(outcome.step_ms > Some(0)), ..outcome })
+}
+
+fn measure_step(
+    local: &Context<'_>,
+    step: fn(&ClusterClock) -> Option<Duration>,
+) -> Result<Outcome, RequestError> {
+    let step = local.consensus.upgrade().and_then(|node| step(&node.clock())).ok_or_else(|| {
         RequestError::Unavailable("this node lacks the clocks of a majority; start the other nodes".into())
     })?;
     let group = local.groups.first().map_or(0, |group| group.id().0);
-    Ok(Outcome { group, ok: true, changed: Some(!step.is_zero()), ..Outcome::default() })
+    Ok(Outcome { group, ok: true, step_ms: Some(step.as_millis() as u64), ..Outcome::default() })
 }
 
 fn check_goal(node: NodeId, goal: &Goal) -> Result<(), &'static str> {

@@ -38,6 +38,9 @@ pub struct Outcome {
     /// Each member's leadership priority by node ID, for `member list`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priorities: Option<BTreeMap<u64, u8>>,
+    /// The length of the step in milliseconds, for `member step-time`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step_ms: Option<u64>,
 }
 
 /// Why an administrative request failed.

@@ -54,6 +54,8 @@ pub enum Action {
     Dismiss { node: NodeId },
     /// Steps cluster time to the clocks of most nodes, if it is behind them.
     StepTime,
+    /// Returns the length of the step that `StepTime` would take.
+    TimeLag,
 }
 
 /// A change of the placement. Absent fields stay as they are.

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::{
     divergence,
     options::{ClientOptions, GroupOptions, OutputFormat},
-    placement, trust,
+    placement, step_time, trust,
 };
 use crate::{
     admin::{
@@ -49,7 +49,7 @@ pub(crate) enum MemberCommand {
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
-    /// Step cluster time forward to the clocks of most nodes. This cannot be undone, so check the clocks first
+    /// Step cluster time forward to the clocks of most nodes. This cannot be undone, so it asks first on a terminal
     StepTime(ClientOptions),
     /// Add a node as a learner, which replicates but does not vote
     Add {
@@ -213,7 +213,7 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
                 .await;
         }
         Trust { data_dir } => return trust::run(data_dir),
-        StepTime(options) => return step_time(options, protocol).await,
+        StepTime(options) => return step_time::run(options, protocol).await,
         Drain { id, wait, cancel, catch_up, client: options } => {
             let client = options.client(protocol);
             let mut report = client.set_draining(*id, !cancel).await?;
@@ -252,21 +252,6 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
         }
     };
     options.groups.show(&outcomes, changes)
-}
-
-async fn step_time(options: &ClientOptions, protocol: Arc<dyn Protocol>) -> Result {
-    let outcomes: Vec<Outcome> = options.client(protocol).execute(Action::StepTime).await?;
-    let has_stepped = outcomes.iter().any(|outcome| outcome.changed == Some(true));
-    match options.output {
-        OutputFormat::Json => print_json(&serde_json::json!({"stepped": has_stepped})),
-        OutputFormat::Table if has_stepped => {
-            print_line!("Cluster time has stepped to the clocks of most nodes.");
-        }
-        OutputFormat::Table => {
-            print_line!("Cluster time is not behind the clocks of most nodes, so nothing has changed.");
-        }
-    }
-    exit_status(&outcomes)
 }
 
 async fn maintain(

@@ -32,6 +32,7 @@ mod service;
 mod settings;
 mod skip;
 mod status;
+mod step_time;
 mod subcommands;
 mod systemd;
 mod trust;

@@ -298,7 +298,7 @@ impl<S: Service> Cluster<S> {
         let builder = Node::builder(log, transport).wall_clock(move || clock.now());
         let mut config = self.config.clone();
         // A paused clock would advance while threads work.
-        config.storage_thread = !is_clock_paused();
+        config.storage_thread = !paxos::internal::is_clock_paused();
         let process = builder.config(config).snapshots(snapshots).spawn().await.expect("the node starts");
         let members =
             Membership::new(NODES.map(|node| Member::voter(NodeId(node), self.hardware.address(node))));
@@ -376,13 +376,6 @@ async fn released<T, E: fmt::Display>(open: impl Fn() -> Result<T, E>, is_busy: 
         }
         sleep(Duration::from_millis(10)).await;
     }
-}
-
-/// Tokio has no function for this.
-fn is_clock_paused() -> bool {
-    let before = Instant::now();
-    std::thread::sleep(Duration::from_micros(10));
-    Instant::now() == before
 }
 
 fn frequent_snapshots() -> Config {

@@ -71,6 +71,36 @@ fn an_operator_steps_a_confirmed_time_on_any_node_but_never_back() {
 }
 
 #[test]
+fn a_service_gets_no_timestamp_between_a_jump_of_most_clocks_and_the_step() {
+    for (errors, step) in [([HOUR, 0, 0], 0), ([HOUR, HOUR, 0], HOUR), ([HOUR; 3], HOUR), ([YEARS; 3], 0)] {
+        let mut world = started(&[0; 3]);
+        (0..3).for_each(|node| world.process(node).clock.follow_date_at_once());
+        world.errors = errors.into();
+        for _ in 0..8 {
+            world.run(SECOND / 2);
+            let time = world.timestamp(0);
+            assert!(time.is_none_or(|time| time == world.now + step), "{errors:?}: {time:?}");
+        }
+        assert_eq!([0, 1, 2].map(|node| world.timestamp(node)), [Some(world.now + step); 3], "{errors:?}");
+    }
+}
+
+#[test]
+fn a_step_is_a_jump_on_every_node_and_a_pause_is_none() {
+    let mut world = started(&[0; 3]);
+    let jumps = |world: &mut World| [0, 1, 2].map(|node| world.process(node).clock.gap().jumped_to);
+    let at_start = jumps(&mut world);
+    world.errors.fill(SECOND);
+    world.run(5 * SECOND);
+    world.now += 10 * SECOND;
+    world.run(5 * SECOND);
+    assert_eq!(jumps(&mut world), at_start);
+    let before_step = world.now;
+    world.run(GRACE_PERIOD);
+    assert!(jumps(&mut world).iter().all(|jumped_to| *jumped_to > before_step));
+}
+
+#[test]
 fn a_second_jump_must_persist_too() {
     let mut world = started(&[0]);
     world.errors.fill(10 * SECOND);

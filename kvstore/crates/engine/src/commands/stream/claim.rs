@@ -98,7 +98,7 @@ fn xclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let name = operands.required()?;
     let (stream, mut group) = find_group(ctx, key, group_name, "")?;
     let idle = min_idle(operands.required()?, "XCLAIM")?;
-    let now = ctx.time()?;
+    let now = ctx.stream_time()?;
     let behavior = ctx.behavior();
     let ids: Vec<_> = operands.clone().map_while(|id| Id::parse(id, 0)).collect();
     let claim = Claim::parse(operands.skip(ids.len()), idle, now)?;
@@ -169,7 +169,7 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
         }
     }
     let (stream, group) = find_group(ctx, key, group_name, "")?;
-    let now = ctx.time()?;
+    let now = ctx.stream_time()?;
     let behavior = ctx.behavior();
     let mut claimed = Vec::new();
     let mut deleted = Vec::new();

@@ -273,7 +273,7 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     if last == Id::MAX {
         return Err(invalid("The stream has exhausted the last possible ID, unable to add more items"));
     }
-    let id = new.after(last, || ctx.time())?.ok_or_else(|| {
+    let id = new.after(last, || ctx.stream_time())?.ok_or_else(|| {
         invalid("The ID specified in XADD is equal or smaller than the target stream top item")
     })?;
     let entry = encode_fields(operands);

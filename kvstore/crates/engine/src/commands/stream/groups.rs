@@ -125,7 +125,7 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         "createconsumer" => {
             let is_new = stream.consumer(&found, argument).is_none();
             if is_new {
-                let now = ctx.time()?;
+                let now = ctx.stream_time()?;
                 ctx.update_stream(key, |writer| writer.add_consumer(&found, argument, now))??;
                 ctx.notify(Classes::STREAM, "xgroup-createconsumer", key);
             }
@@ -181,7 +181,7 @@ fn xpending(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         None => Some(group.owner),
         Some(consumer) => stream.consumer(&group, consumer).map(|consumer| consumer.owner),
     };
-    let now = ctx.now();
+    let now = ctx.stream_now();
     let mut found = Vec::new();
     for item in owner.iter().flat_map(|owner| stream.pending(*owner, first, last)) {
         if found.len() >= max {
@@ -238,7 +238,7 @@ pub(crate) fn deliverable(ctx: &Context<'_>, key: &[u8], request: &ReadRequest<'
     let (stream, group) = find_group(ctx, key, request.group.unwrap_or_default().0, IN_XREADGROUP)?;
     check_continuity(ctx, key, stream, &group)?;
     let may_claim = request.min_idle.is_some()
-        && (!group.has_time_index || idle(stream, &group, request, ctx.now()).next().is_some());
+        && (!group.has_time_index || idle(stream, &group, request, ctx.stream_now()).next().is_some());
     Ok(stream.entries().len() - stream.up_to(group.last) + usize::from(may_claim))
 }
 
@@ -302,7 +302,7 @@ struct StreamRead<'a> {
 fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let request = ReadRequest::parse(ctx, operands, true)?;
     let (group, consumer) = request.group.unwrap_or_default();
-    let now = ctx.time()?;
+    let now = ctx.stream_time()?;
     let behavior = ctx.behavior();
     let max_delivered = ctx.limits().entries_delivered;
     let mut reads = Vec::new();

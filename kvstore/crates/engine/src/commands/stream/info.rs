@@ -74,7 +74,7 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         _ => {
             let name = operands.required()?;
             let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
-            let now = ctx.now();
+            let now = ctx.stream_now();
             let consumers = stream.consumers(&group);
             ctx.try_charge(cost::STREAM_INFO_ITEM, consumers.len())?;
             write::array(reply, consumers.len());

@@ -1,7 +1,7 @@
 //! Expiry times while the group's clock differs from the date.
 
 use crate::{
-    op,
+    ClusterVersion, op,
     testing::{Replica, encoded},
 };
 
@@ -62,16 +62,29 @@ fn a_date_in_the_past_still_deletes_the_key() {
 }
 
 /// The clock is at 1,000 s, and the date two hours later. `old` and `long` were set before it jumped.
-fn behind() -> Replica {
-    let mut replica = Replica::new();
+fn behind(version: ClusterVersion) -> Replica {
+    let mut replica = Replica::at(version);
     replica.check(&[("SET old 1 EX 3600", "+OK"), ("SET long 1 EX 10000", "+OK")]);
-    replica.apply(replica.encode(&op::SET_CLOCK_OFFSET, &[b"-7200000"]));
+    set_clock(&mut replica, "-7200000", "0");
     replica
+}
+
+/// Logs an offset as a node of the replica's cluster version does.
+fn set_clock(replica: &mut Replica, offset: &str, is_step: &str) {
+    if replica.machine.store().version() < op::SET_CLOCK.since {
+        replica.apply(replica.encode(&op::SET_CLOCK_OFFSET, &[offset.as_bytes()]));
+    } else {
+        replica.apply(encoded(op::SET_CLOCK, &[&replica.now.to_string(), offset, is_step]));
+    }
 }
 
 #[test]
 fn a_step_counts_only_for_the_keys_that_were_not_written_while_it_was_pending() {
-    let mut replica = behind();
+    [ClusterVersion::V8, ClusterVersion::NEWEST].into_iter().for_each(take_step);
+}
+
+fn take_step(version: ClusterVersion) {
+    let mut replica = behind(version);
     replica.check(&[
         ("SET relative 1 EX 60", "+OK"),
         ("SET absolute 1 EXAT 8260", "+OK"),
@@ -91,9 +104,13 @@ fn a_step_counts_only_for_the_keys_that_were_not_written_while_it_was_pending() 
     replica.check(&unchanged);
     let mut replica = replica.restored();
     replica.now += 7_200_000;
-    // A read cannot take the step.
-    replica.check(&unchanged);
-    replica.apply(replica.encode(&op::SET_CLOCK_OFFSET, &[b"0"]));
+    if version == ClusterVersion::V8 {
+        // A read cannot take the step.
+        replica.check(&unchanged);
+    }
+    // Several nodes may log it.
+    set_clock(&mut replica, "0", "1");
+    set_clock(&mut replica, "0", "1");
     replica.check(&unchanged);
     replica.check(&[("EXISTS old", ":0"), ("TTL long", ":2800")]);
     replica.now += 61_000;
@@ -103,11 +120,95 @@ fn a_step_counts_only_for_the_keys_that_were_not_written_while_it_was_pending() 
 
 #[test]
 fn a_lag_that_ends_without_a_step_changes_no_ttl() {
-    let mut replica = behind();
+    for version in [ClusterVersion::V8, ClusterVersion::NEWEST] {
+        let mut replica = behind(version);
+        replica.check(&[("SET new 1 EX 60", "+OK")]);
+        replica.now += 5_000;
+        set_clock(&mut replica, "0", "0");
+        replica.check(&[("TTL new", ":55"), ("TTL old", ":3595")]);
+    }
+}
+
+#[test]
+fn a_pause_that_is_longer_than_the_lag_is_no_step() {
+    let mut replica = Replica::new();
+    set_clock(&mut replica, "-1000", "0");
     replica.check(&[("SET new 1 EX 60", "+OK")]);
-    replica.now += 5_000;
+    for left in [":50", ":40"] {
+        replica.now += 10_000;
+        replica.check(&[("TTL new", left), ("SET other 1 EX 1", "+OK"), ("TTL new", left)]);
+    }
+}
+
+#[test]
+fn an_offset_from_before_a_step_does_not_bring_the_lag_back() {
+    let mut replica = behind(ClusterVersion::NEWEST);
+    let late = encoded(op::SET_CLOCK, &[&replica.now.to_string(), "-7200000", "0"]);
+    replica.now += 7_200_000;
+    set_clock(&mut replica, "0", "1");
+    replica.apply(late);
+    assert_eq!(replica.machine.store().clock_offset(), 0);
+}
+
+#[test]
+fn a_step_that_is_proposed_before_an_upgrade_is_still_taken_after_it() {
+    let mut replica = behind(ClusterVersion::NEWEST);
+    replica.check(&[("SET new 1 EX 60", "+OK")]);
+    replica.now += 7_200_000;
     replica.apply(replica.encode(&op::SET_CLOCK_OFFSET, &[b"0"]));
-    replica.check(&[("TTL new", ":55"), ("TTL old", ":3595")]);
+    replica.check(&[("TTL new", ":60"), ("EXISTS old", ":0")]);
+}
+
+#[test]
+fn a_step_moves_the_keys_that_any_command_has_written() {
+    let mut replica = behind(ClusterVersion::NEWEST);
+    replica.check(&[
+        ("FLUSHALL", "+OK"),
+        ("SET renamed 1 EX 60", "+OK"),
+        ("RENAME renamed swapped", "+OK"),
+        ("COPY swapped copied DB 1", ":1"),
+        ("SWAPDB 0 1", "+OK"),
+        ("EVAL return(redis.call('set','scripted',1,'ex',60)) 1 scripted", "+OK"),
+    ]);
+    replica.now += 7_200_000;
+    set_clock(&mut replica, "0", "1");
+    replica.check(&[
+        ("TTL copied", ":60"),
+        ("TTL scripted", ":60"),
+        ("SWAPDB 0 1", "+OK"),
+        ("TTL swapped", ":60"),
+    ]);
+}
+
+#[test]
+fn a_step_ages_nothing_in_a_stream_that_happened_while_it_was_pending() {
+    let mut replica = behind(ClusterVersion::NEWEST);
+    let add = "XADD jobs IDMP producer first * pay 100";
+    replica.check(&[("XGROUP CREATE jobs workers $ MKSTREAM", "+OK"), (add, "$9 8200000-0")]);
+    replica.ask("XREADGROUP GROUP workers first STREAMS jobs >");
+    replica.now += 3_000;
+    let pending = replica.ask("XPENDING jobs workers - + 1");
+    let consumers = replica.ask("XINFO CONSUMERS jobs workers");
+    assert!(pending.contains(":3000") && consumers.contains(":3000"), "{pending} {consumers}");
+    replica.now += 7_200_000;
+    set_clock(&mut replica, "0", "1");
+    replica.tick();
+    replica.check(&[
+        ("XPENDING jobs workers - + 1", &pending),
+        ("XINFO CONSUMERS jobs workers", &consumers),
+        ("XCLAIM jobs workers second 3001 8200000-0 JUSTID", "*0"),
+        (add, "$9 8200000-0"),
+    ]);
+}
+
+#[test]
+fn an_import_outlasts_a_step() {
+    let mut replica = Replica::new();
+    set_clock(&mut replica, "-7200000", "0");
+    replica.apply(replica.encode(&op::IMPORT_BEGIN, &[b"7"]));
+    replica.now += 7_200_000;
+    set_clock(&mut replica, "0", "1");
+    assert!(replica.ask("SET k 1").starts_with("-READONLY"));
 }
 
 #[test]

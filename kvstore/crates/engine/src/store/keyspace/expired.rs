@@ -1,9 +1,7 @@
-//! The removal of expired keys, hash fields and idempotent IDs, and the postponement of their expiry.
+//! The removal of expired keys, hash fields and idempotent IDs.
 
 use super::Keyspace;
-use crate::store::{
-    kind::Kind, lag::Lag, prefetch::PREFETCH_BATCH, record::Record, tables::Tables, tier::Pins,
-};
+use crate::store::{kind::Kind, prefetch::PREFETCH_BATCH, record::Record, tables::Tables};
 
 /// The result of [`Keyspace::remove_expired`].
 #[derive(Debug, Default)]
@@ -21,26 +19,6 @@ impl Keyspace {
     /// The earliest expiry time of any key or hash field.
     pub(crate) fn next_expiry(&self) -> Option<u64> {
         self.expiry_index.first()
-    }
-
-    /// Makes the live keys that `lag` spares expire `by` milliseconds later. `postpone_fields` does so for the fields of a hash.
-    /// Their TTLs stay the same, and so do their revisions.
-    pub(crate) fn postpone(&mut self, lag: Lag, by: u64, postpone_fields: impl Fn(&mut Tables)) {
-        let pins = Pins::default();
-        let is_spared = |key: &&[u8]| self.get(key).is_some_and(|record| lag.spares(record));
-        let keys: Vec<Box<[u8]>> = self.expiry_index.keys(&pins).filter(is_spared).map(Box::from).collect();
-        let current = self.revision;
-        for key in keys {
-            let Some(record) = self.get(&key).cloned() else { continue };
-            self.revision = record.revision();
-            if let Some(expires_at) = record.expires_at() {
-                self.put_value_of(&record, &key, Some(expires_at.saturating_add(by)));
-            }
-            if record.kind() == Kind::Hash {
-                self.modify(&key, Kind::Hash, &postpone_fields);
-            }
-        }
-        self.revision = current;
     }
 
     /// Removes up to `limit` expired keys and hash fields, earliest first. `remove_fields` removes at most
