@@ -146,6 +146,9 @@ impl Context {
 /// It is the [cluster time](crate::node::ClusterClock) at which a node has accepted the command or answers the query. A node
 /// that does not know cluster time gives a stale query the last time that it knew, and repeats any other query later.
 ///
+/// When most clocks jump forward, it follows before the next command. A time that is stored as `now() + duration` after such
+/// a correction is therefore not reached early.
+///
 /// # Panics
 ///
 /// Outside the `apply`, the `query` and the `timer` of a service that runs in a [`Machine`](crate::service::Machine), or in a
