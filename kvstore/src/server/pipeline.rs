@@ -23,7 +23,7 @@ use super::{
     budget::BASE_COMMANDS,
     checks,
     context::{Context, Env, HandlerResult, Local, Run},
-    handlers::{blocking, transaction},
+    handlers::{blocking, scripting, transaction},
     pause,
     transaction::{Queued, Transaction},
 };
@@ -478,13 +478,13 @@ impl Pipeline {
         env.services.monitors.observe(io.session, call.spec, args);
         let caller = env.caller(io.session);
         match self.local.retry.check().and_then(|()| env.coordinator.accept(caller, operation, args)) {
-            Ok(group) => self.enqueue(
-                call,
-                group,
-                env.coordinator.encode(caller, operation, args.from(1)),
-                pending,
-                io,
-            ),
+            Ok(group) => {
+                let mut request = env.coordinator.encode(caller, operation, args.from(1));
+                if operation.is_script() {
+                    scripting::count_subscribers(env, &mut request, args.from(3));
+                }
+                self.enqueue(call, group, request, pending, io);
+            }
             Err(error) => self.reject(call.spec, error, env),
         }
         true

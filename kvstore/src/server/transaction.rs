@@ -1,6 +1,7 @@
 //! The transaction of a connection: its queued commands and watched keys.
 
 use bytes::Bytes;
+use kvstore_engine::Watch;
 
 use crate::{
     coordinator::{RequestError, invalid},
@@ -30,7 +31,7 @@ pub(super) struct WatchedKey {
     pub(super) group: usize,
     pub(super) database: u8,
     pub(super) key: Bytes,
-    pub(super) revision: u64,
+    pub(super) watch: Watch,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,6 +52,7 @@ pub(super) struct Transaction {
     pub(super) watched: Vec<WatchedKey>,
     pub(super) has_writes: bool,
     pub(super) has_slow_commands: bool,
+    pub(super) has_scripts: bool,
     /// Whether a queued command is rejected when memory or disk is full.
     pub(super) may_add_data: bool,
     /// Whether `CLIENT PAUSE ... WRITE` delays `EXEC`.
@@ -61,6 +63,8 @@ pub(super) struct Transaction {
     pub(super) target: Option<(usize, Bytes)>,
     /// The keys to track for client-side caching.
     pub(super) tracked_reads: Vec<Bytes>,
+    /// Whether a queued command asks to track the reads after it. It takes effect only after they have run.
+    pub(super) begins_tracking: bool,
     /// The database that a queued `SELECT` has chosen for the commands after it.
     pub(super) database: Option<u8>,
     /// Whether a queued command changes the database or the user for the commands after `EXEC`.
@@ -102,14 +106,14 @@ impl Transaction {
         !self.has_writes && self.queued.iter().all(|queued| matches!(queued, Queued::Replicated(..)))
     }
 
-    /// The operands of the engine's `EXEC`: the number of watched keys, the database, name and revision of
+    /// The operands of the engine's `EXEC`: the number of watched keys, the database, name and state of
     /// each, and the commands.
     pub(super) fn operands(&self) -> Vec<Bytes> {
         let number = |number: u64| Bytes::from(number.to_string());
         let watched = self
             .watched
             .iter()
-            .flat_map(|it| [number(it.database.into()), it.key.clone(), number(it.revision)]);
+            .flat_map(|it| [number(it.database.into()), it.key.clone(), it.watch.to_string().into()]);
         let commands = self.queued.iter().filter_map(|queued| match queued {
             Queued::Replicated(command, _) => Some(command.clone()),
             Queued::Local(_) => None,

@@ -14,7 +14,7 @@ const KEYSPACE: u32 = 1 << 18;
 const KEYEVENT: u32 = 1 << 19;
 
 /// In Redis' order.
-const FLAGS: [(char, u32); 14] = [
+const FLAGS: [(char, u32); 13] = [
     ('g', Classes::GENERIC.bits()),
     ('$', Classes::STRING.bits()),
     ('l', Classes::LIST.bits()),
@@ -28,7 +28,6 @@ const FLAGS: [(char, u32); 14] = [
     ('n', Classes::NEW.bits()),
     ('K', KEYSPACE),
     ('E', KEYEVENT),
-    ('m', Classes::MISSED.bits()),
 ];
 
 /// `A` stands for the first ten flags.
@@ -67,6 +66,9 @@ impl FromStr for KeyspaceEvents {
     type Err = &'static str;
 
     fn from_str(flags: &str) -> Result<Self, Self::Err> {
+        if flags.contains('m') {
+            return Err("kvstore does not publish key misses; remove the class 'm'");
+        }
         let bits = |flag| match FLAGS.iter().find(|(known, _)| *known == flag) {
             _ if flag == 'A' => Some(all()),
             found => found.map(|(_, bits)| *bits),
@@ -96,7 +98,7 @@ mod tests {
             ("KEA", "AKE"),
             ("g$lKE", "g$lKE"),
             ("Eg$lshzxetd", "AE"),
-            ("mKA", "AKm"),
+            ("nKA", "AnK"),
             ("xE", "xE"),
         ] {
             let setting: KeyspaceEvents = given.parse().unwrap();
@@ -104,6 +106,7 @@ mod tests {
             assert_eq!(KeyspaceEvents::from_bits(setting.bits()), setting);
         }
         assert!("KEq".parse::<KeyspaceEvents>().is_err());
+        assert!("KEm".parse::<KeyspaceEvents>().unwrap_err().contains("key misses"));
         let classes = |flags: &str| flags.parse::<KeyspaceEvents>().unwrap().classes();
         assert_eq!(classes("A"), Classes::NONE, "without K or E nothing is published");
         assert!(classes("Kx").intersects(Classes::EXPIRED) && !classes("Kx").intersects(Classes::GENERIC));

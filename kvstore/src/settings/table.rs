@@ -260,6 +260,10 @@ impl Setting {
     /// stored one.
     pub(crate) fn apply(&self, tuning: &Tuning, value: &str) {
         match (self.effect, self.format) {
+            // Releases before 0.3.0 stored the class `m`, which never had an effect.
+            (Effect::Live(field), Some(Events)) if let Ok(value) = Events.parse(&value.replace('m', "")) => {
+                field(tuning).set(value);
+            }
             (Effect::Live(field), Some(format)) if let Ok(value) = format.parse(value) => {
                 field(tuning).set(value);
             }
@@ -316,6 +320,15 @@ mod tests {
             setting.apply(&tuning, setting.default);
             assert!(setting.value_in(&tuning).is_none_or(|value| value == setting.default));
         }
+    }
+
+    #[test]
+    fn stored_keyspace_events_with_key_misses_keep_their_other_classes() {
+        let setting = Setting::find(b"notify-keyspace-events").unwrap();
+        let tuning = Tuning::default();
+        assert!(setting.check("AKm").is_err());
+        setting.apply(&tuning, "AKm");
+        assert_eq!(setting.value_in(&tuning).unwrap(), "AK");
     }
 
     #[test]

@@ -303,6 +303,8 @@ fn a_cluster_with_a_password_is_upgraded_and_rolled_back_under_load() {
     end(&cluster, load);
 
     cluster.stop(3);
+    // Its data has a cluster version that the last release cannot load.
+    std::fs::remove_dir_all(cluster.directory.path().join("node-3")).unwrap();
     cluster.run(3, &released, &password);
     shows(&cluster, 1, "node 3 does not prove a password");
 }

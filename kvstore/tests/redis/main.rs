@@ -23,7 +23,6 @@
 //! | A blocked client to be served before the next transaction, or an eviction before the next read | Each is a write of its own. |
 //! | The order of a small hash, the entries that `XTRIM ~` removes, `OBJECT IDLETIME` without eviction, no expiry during `CLIENT PAUSE` | See `paxos/book/redis/differences.md`. |
 //! | The calls of a script to count in `INFO`, and to decide which keys are tracked | Only the script itself counts, with its declared keys. |
-//! | `PUBLISH` in a script to count its receivers | It replies 1. |
 //! | `entries-read` of a consumer group restored from Redis 6 or earlier | It is null, which means unknown. |
 
 mod acl;
@@ -37,6 +36,7 @@ mod info;
 mod one_server;
 mod pipelines;
 mod pushes;
+mod refusals;
 mod scripts;
 mod settings;
 mod transactions;

@@ -111,12 +111,11 @@ fn a_connection_uses_its_selected_database() {
     for (command, expected) in [
         ("DBSIZE", Value::Int(2)),
         ("MOVE n 5", Value::Int(1)),
-        ("SWAPDB 2 5", Value::Okay),
-        ("SELECT 5", Value::Okay),
+        ("SELECT 2", Value::Okay),
         ("KEYS *", Value::Array(vec![bulk("k")])),
         ("FLUSHDB", Value::Okay),
         ("DBSIZE", Value::Int(0)),
-        ("SELECT 2", Value::Okay),
+        ("SELECT 5", Value::Okay),
         ("GET n", bulk("1")),
         ("FLUSHALL", Value::Okay),
     ] {
@@ -128,6 +127,33 @@ fn a_connection_uses_its_selected_database() {
     let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
     assert_eq!(ask(&mut client, "SET a 1"), Value::Okay);
     assert!(ask_text(&mut client, "INFO keyspace").contains("db7:keys=1,expires=0,avg_ttl=0"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_watch_notices_a_short_lock_through_a_restart_of_each_other_node() {
+    let mut cluster = Cluster::start(3, &["--storage", "wal", "--quorum-loss-timeout", "0s"]);
+    let connect = |cluster: &Cluster| kvstore_testkit::wire::Client::of_node(cluster.resp[0]);
+    let [mut locked, mut free, mut writer] = [(); 3].map(|()| connect(&cluster));
+    assert_eq!([locked.say("WATCH lock"), free.say("WATCH other")], ["+OK", "+OK"]);
+    assert_eq!([writer.say("SET lock 1"), writer.say("DEL lock")], ["+OK", ":1"]);
+    for node in [2, 3] {
+        eventually("a snapshot", || {
+            cmd("KV.SNAPSHOT").arg("SAVE").query::<Value>(&mut cluster.connect(node))
+        });
+        cluster.terminate(node);
+        cluster.start_node(node);
+        cluster.wait_until_it_reads(node);
+    }
+    eventually("a write", || cmd("SET").arg("ready").arg(1).exec(&mut cluster.connect(1)));
+    for (client, key, is_aborted) in [(&mut locked, "a", true), (&mut free, "b", false)] {
+        client.say("MULTI");
+        client.say(&format!("SET {key} 1"));
+        assert_eq!(client.say("EXEC"), if is_aborted { "*-1" } else { "*1 (+OK)" });
+    }
+    for node in 1..=3 {
+        assert_eq!(cmd("EXISTS").arg(&["a", "b"]).query(&mut cluster.connect(node)), Ok(1));
+    }
 }
 
 #[test]

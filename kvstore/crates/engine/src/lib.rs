@@ -133,6 +133,7 @@ pub use self::{
         reply::{Elements, Reply},
         slots::{HASH_SLOTS, Shards, hash_slot},
         version::ClusterVersion,
+        watch::Watch,
     },
     store::{
         cursor::Cursor,
@@ -197,5 +198,6 @@ pub mod events {
     pub use crate::{
         exec::events::{Classes, Event},
         machine::feed::{Feed, Notification},
+        spec::subscribers::{MAX_PATTERN_STEPS, Subscribers, Subscription},
     };
 }

@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvstore_engine::{
     ValueCache,
     codec::{self, Header, Opcode},
+    events::Subscribers,
     may_read_values,
 };
 use paxos::sessions::Call;
@@ -45,8 +46,21 @@ impl Proposal {
     pub(crate) fn tag(&mut self, tag: u64) {
         let command = self.command();
         let header = codec::header(command);
-        if let Some((code, operands)) = codec::decode(command).ok().filter(|_| header.client != Some(tag)) {
-            *self = Self::encode(Header { client: Some(tag), ..header }, code, operands);
+        let tagged = Header { client: Some(tag), ..header };
+        if tagged != header
+            && let Some(command) = codec::with_header(command, Call::MAX_BYTES, tagged)
+        {
+            self.0 = command;
+        }
+    }
+
+    /// Sets the counts that `PUBLISH` reports to the command's scripts. They need cluster version 9.
+    pub(crate) fn set_subscribers(&mut self, subscribers: &Subscribers) {
+        let counts = subscribers.as_bytes();
+        if !counts.is_empty()
+            && let Some(command) = codec::with_subscribers(self.command(), Call::MAX_BYTES, counts)
+        {
+            self.0 = command;
         }
     }
 

@@ -27,6 +27,9 @@ pub(super) const ROWS: &[Row] = &[Row::new(
     Subcommand::new("set", -4, "(<name> <value>) ...", "Change settings on all nodes, persistently").admin(),
 ])];
 
+/// What `CONFIG GET` shows instead of the password.
+const HIDDEN_PASSWORD: &str = "(set)";
+
 async fn config(cx: &mut Context<'_>) -> HandlerResult {
     let env = cx.env;
     let args = cx.args.skip(2);
@@ -66,7 +69,7 @@ fn value(Env { cluster, services, .. }: Env<'_>, setting: &Setting) -> String {
         "port" => cluster.settings.addresses.host_and_port().1,
         "protected-mode" => yes_or_no(services.auth.users.protected_mode),
         // Only a hash of the password is stored.
-        "requirepass" if !services.auth.users.default_needs_no_password() => "(set)",
+        "requirepass" if !services.auth.users.default_needs_no_password() => HIDDEN_PASSWORD,
         _ => return services.config.get(setting),
     };
     value.to_owned()
@@ -91,6 +94,10 @@ async fn set(env: Env<'_>, args: Args<'_>) -> HandlerResult {
         names.push(setting.name);
         let new = str::from_utf8(new).map_err(|_| failed("the value must be valid UTF-8"))?;
         match setting.effect {
+            // A tool that restores what it has read would make this well-known text the password.
+            Effect::Password if new == HIDDEN_PASSWORD => {
+                return Err(failed("that is the placeholder of CONFIG GET; pass the password itself"));
+            }
             Effect::Password => password = Some(new),
             // Some tools set a read-only setting to its current value.
             Effect::Startup if new.eq_ignore_ascii_case(&value(env, setting)) => {}

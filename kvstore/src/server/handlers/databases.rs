@@ -28,6 +28,12 @@ async fn flushall(cx: &mut Context<'_>) -> HandlerResult {
 
 async fn swapdb(cx: &mut Context<'_>) -> HandlerResult {
     require_databases(cx.env, "swapdb").await?;
+    // Clients would see half a swap, and two concurrent swaps could take effect in different orders.
+    if cx.env.cluster.replicas.groups() > 1 {
+        return Err(invalid!(
+            "SWAPDB needs a cluster with one group, because it is not atomic across groups"
+        ));
+    }
     in_all_groups(cx, &op::SWAPDB).await
 }
 

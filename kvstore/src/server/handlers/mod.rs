@@ -27,7 +27,7 @@ mod keyspace;
 pub(super) mod peer;
 mod pubsub;
 mod reply;
-mod scripting;
+pub(super) mod scripting;
 mod sentinel;
 mod server;
 mod slots;

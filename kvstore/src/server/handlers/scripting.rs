@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use kvstore_engine::{CommandError, Flags, Operation, Reply, op};
+use kvstore_engine::{ClusterVersion, CommandError, Flags, Operation, Reply, op};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    coordinator::{Caller, Coordinator, Job, RequestError, invalid},
+    coordinator::{Caller, Coordinator, Job, Request, RequestError, invalid},
     lua::sha1,
     resp::{Args, is, write},
     server::context::{Context, Env, HandlerResult, Row, Run, run_async},
@@ -42,6 +42,20 @@ fn evalsha(env: Env<'_>, args: Args<'_>) -> Run {
         return Run::Group(&op::EVALSHA_RO);
     }
     Run::Group(if env.services.quota.is_exceeded() { &op::EVALSHA_OOM } else { &op::EVALSHA })
+}
+
+/// Tells the scripts in `request`, which have these keys and arguments, how many subscribers their messages have.
+#[inline(never)]
+pub(in crate::server) fn count_subscribers<'a>(
+    env: Env<'_>,
+    request: &mut Request,
+    arguments: impl Iterator<Item = &'a [u8]>,
+) {
+    if let Request::Write(proposal) = request
+        && env.cluster.version.active() >= ClusterVersion::V9
+    {
+        proposal.set_subscribers(&env.services.pubsub.counts_for_script(arguments));
+    }
 }
 
 /// Runs a script as a read. If the group has not cached the script, it is first loaded through the log, so

@@ -29,12 +29,12 @@ use crate::{
 const ADMIN: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
 const FAST: Flags = ALWAYS.and(Flags::FAST);
 const WAITS: Flags = Flags::NOSCRIPT.and(Flags::BLOCKING);
-const ALREADY_SAVED: &str = "Does nothing: every acknowledged write is on disk";
+const NO_FILE: &str = "Always fails: there is no RDB or AOF file";
 
 pub(super) const ROWS: &[Row] = &[
-    Row::new("bgrewriteaof", 1, ADMIN, Run::Sync(save), ALREADY_SAVED),
-    Row::new("bgsave", -1, ADMIN, Run::Sync(save), ALREADY_SAVED),
-    Row::new("lastsave", 1, FAST, Run::Sync(last_save), "Returns the current time"),
+    Row::new("bgrewriteaof", 1, ADMIN, Run::Sync(save), NO_FILE),
+    Row::new("bgsave", -1, ADMIN, Run::Sync(save), NO_FILE),
+    Row::new("lastsave", 1, FAST, Run::Sync(save), NO_FILE),
     Row::new("module", -2, Flags::NONE, Run::Sync(empty_list), "Reports that there are no modules")
         .subcommands(&[Subcommand::new("list", 2, "", "Return an empty list").flags(ADMIN)]),
     Row::new(
@@ -45,7 +45,7 @@ pub(super) const ROWS: &[Row] = &[
         "Returns the replication role of this node",
     )
     .traits(Traits::SENTINEL.and(Traits::DIAGNOSTIC)),
-    Row::new("save", 1, ADMIN.and(Flags::NO_MULTI), Run::Sync(save), ALREADY_SAVED),
+    Row::new("save", 1, ADMIN.and(Flags::NO_MULTI), Run::Sync(save), NO_FILE),
     Row::new(
         "shutdown",
         -1,
@@ -64,20 +64,16 @@ pub(super) const ROWS: &[Row] = &[
 const MIN_WAIT_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_WAIT_INTERVAL: Duration = Duration::from_millis(50);
 
-fn save(cx: &mut Context<'_>) -> HandlerResult {
-    if is(cx.args.get(1), "CANCEL") {
-        return Err(invalid!("Background saving is currently not in progress or scheduled"));
-    }
-    cx.ok()
+/// After a success, a backup job would copy a file that Redis has left behind.
+fn save(_: &mut Context<'_>) -> HandlerResult {
+    Err(invalid!(
+        "kvstore writes no RDB or AOF file: every acknowledged write is already on disk, and 'kvstore backup save' \
+         makes a copy"
+    ))
 }
 
 fn empty_list(cx: &mut Context<'_>) -> HandlerResult {
     cx.raw(b"*0\r\n")
-}
-
-fn last_save(cx: &mut Context<'_>) -> HandlerResult {
-    write::count(cx.reply, cx.env.cluster.platform.unix_time().as_secs());
-    Ok(())
 }
 
 fn time(cx: &mut Context<'_>) -> HandlerResult {

@@ -7,12 +7,13 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kvstore_engine::{Flags, Keys, Operation, Reply, database_index, op};
+use kvstore_engine::{Flags, Keys, Operation, Reply, codec, database_index, op};
 use tokio::time::Instant;
 
+use super::scripting::count_subscribers;
 use crate::{
     coordinator::{Caller, Coordinator, Request, RequestError, invalid},
-    resp::{Args, Parser, write},
+    resp::{Args, Parser, is, write},
     server::{
         context::{ALWAYS, Context, Env, HandlerResult, Row, Run, run_async},
         pause,
@@ -80,13 +81,15 @@ async fn add_watched_keys(cx: &mut Context<'_>) -> HandlerResult {
     let coordinator = cx.env.coordinator;
     let database = cx.session.database;
     let group = coordinator.route(cx.caller(), Keys::ALL, cx.args, false)?;
+    // A new cluster starts at a version that remembers no removals, and leaves it before `MULTI` returns.
+    cx.env.cluster.version.wait_for(op::EXEC.since, cx.env.cluster.settings.request_timeout).await;
     let transaction = &mut cx.local.transaction;
     transaction.reserve_watched(cx.args.from(1).map(<[u8]>::len).sum(), cx.args.len() - 1)?;
     let keys: Vec<Bytes> = cx.args.from(1).map(Bytes::copy_from_slice).collect();
     let watched = coordinator.inspect_keys(cx.env.cluster.settings.read, group, move |machine| {
         let state = machine.database(database, None);
         keys.into_iter()
-            .map(|key| WatchedKey { group, database, revision: state.revision(&key), key })
+            .map(|key| WatchedKey { group, database, watch: state.watch(&key), key })
             .collect::<Vec<_>>()
     });
     transaction.watched.extend(watched.await?);
@@ -106,6 +109,11 @@ pub(in crate::server) fn queue(
         if super::changes::needs_position(args) {
             return Err(invalid!(
                 "in a transaction, XGROUP on the change stream takes neither the ID 0 nor MKSTREAM"
+            ));
+        }
+        if transaction.begins_tracking && !session.tracks_reads() && spec.read_keys(args).next().is_some() {
+            return Err(invalid!(
+                "this read would not be tracked; send CLIENT TRACKING and CLIENT CACHING before MULTI"
             ));
         }
         // The coordinator sees only the flags of the operation, not those of a subcommand such as
@@ -166,6 +174,7 @@ fn prepare_replicated(
     }
     transaction.has_writes |= operation.is_write();
     transaction.has_slow_commands |= operation.is_slow();
+    transaction.has_scripts |= operation.is_script();
     Ok(Coordinator::encode_queued(caller, operation, args))
 }
 
@@ -186,6 +195,9 @@ fn prepare_local(
         transaction.database = database_index(args.get(1)).ok().or(transaction.database);
     }
     transaction.sets_context |= spec.traits.has(Traits::SELECTS_DATABASE.and(Traits::AUTHENTICATES));
+    let is_client =
+        |subcommand, mode| spec.name == "client" && is(args.get(1), subcommand) && is(args.get(2), mode);
+    transaction.begins_tracking |= is_client("TRACKING", "ON") || is_client("CACHING", "YES");
     let mut bytes = BytesMut::new();
     write::command(&mut bytes, &args.from(0).collect::<Vec<_>>());
     Ok(Queued::Local(bytes.freeze()))
@@ -269,7 +281,18 @@ pub(in crate::server) fn encode(env: Env<'_>, session: &Session, transaction: &T
     // A change of a watched key must abort the transaction, however recent it is.
     let max_staleness = session.max_staleness.filter(|_| transaction.watched.is_empty());
     let caller = Caller { max_staleness, ..env.caller(session) };
-    env.coordinator.encode(caller, operation, operands.iter().map(|operand| &operand[..]))
+    let mut request = env.coordinator.encode(caller, operation, operands.iter().map(|operand| &operand[..]));
+    if transaction.has_scripts {
+        let commands = transaction.queued.iter().filter_map(|queued| match queued {
+            Queued::Replicated(command, _) => codec::decode(command).ok(),
+            Queued::Local(_) => None,
+        });
+        let is_script =
+            |code| code == op::EVAL_AS.code || op::by_opcode(code).is_some_and(Operation::is_script);
+        let scripts = commands.filter(|(code, _)| is_script(*code));
+        count_subscribers(env, &mut request, scripts.flat_map(|(_, operands)| operands));
+    }
+    request
 }
 
 /// Adds the commands that the group has executed to the statistics, in equal shares of the `elapsed` time.

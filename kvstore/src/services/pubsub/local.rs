@@ -32,6 +32,8 @@ pub(crate) struct LocalSubscribers(RwLock<Table>);
 struct Table {
     by_name: [HashMap<Bytes, Subscribers>; 3],
     by_client: HashMap<u64, Subscriptions>,
+    /// The subscribers that need no login. They receive only Sentinel events, so they are not counted.
+    public: BTreeSet<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +53,7 @@ impl LocalSubscribers {
         name: &[u8],
     ) -> Result<Option<Bytes>, RequestError> {
         let mut table = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let Table { by_name, by_client } = &mut *table;
+        let Table { by_name, by_client, public } = &mut *table;
         let by_name = &mut by_name[kind as usize];
         let Subscriptions { names, bytes, since } = by_client.entry(session.id).or_default();
         let names = &mut names[kind as usize];
@@ -70,6 +72,7 @@ impl LocalSubscribers {
         *bytes += name.len() + OVERHEAD_PER_NAME;
         names.insert(name.clone());
         since.get_or_insert_with(Instant::now);
+        public.extend(session.endpoints.is_public.then_some(session.id));
         by_name.entry(name.clone()).or_default().insert(session.id, Arc::clone(&session.handle));
         session.handle.set_subscriptions(kind, names.len());
         Ok(Some(name))
@@ -78,13 +81,14 @@ impl LocalSubscribers {
     /// Returns the name, if the client was subscribed.
     pub(super) fn remove(&self, session: &Session, kind: Kind, name: &[u8]) -> Option<Bytes> {
         let mut table = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let Table { by_name, by_client } = &mut *table;
+        let Table { by_name, by_client, public } = &mut *table;
         let Subscriptions { names, bytes, .. } = by_client.get_mut(&session.id)?;
         let removed = names[kind as usize].take(name)?;
         *bytes -= name.len() + OVERHEAD_PER_NAME;
         session.handle.set_subscriptions(kind, names[kind as usize].len());
         if names.iter().all(BTreeSet::is_empty) {
             by_client.remove(&session.id);
+            public.remove(&session.id);
         }
         if let Some(subscribers) = by_name[kind as usize].get_mut(name) {
             subscribers.remove(&session.id);
@@ -163,7 +167,10 @@ impl LocalSubscribers {
     }
 
     pub(super) fn count(&self, kind: Kind, name: &[u8]) -> u64 {
-        self.read().by_name[kind as usize].get(name).map_or(0, |subscribers| subscribers.len() as u64)
+        let table = self.read();
+        let Some(subscribers) = table.by_name[kind as usize].get(name) else { return 0 };
+        let public = table.public.iter().filter(|client| subscribers.contains_key(client)).count();
+        (subscribers.len() - public) as u64
     }
 
     /// The number of names with at least one subscriber on this node.

@@ -9,7 +9,7 @@
 //!
 //! Each node also sends its subscriber count for every channel and pattern to its peers (`sharing`), and
 //! stores the counts that it receives (`remote`). `PUBLISH` and `PUBSUB` can therefore report on the whole
-//! cluster without asking another node.
+//! cluster without asking another node. A script gets some of the counts in its log entry (`script_counts`).
 
 mod broadcast;
 mod local;
@@ -17,6 +17,7 @@ mod losses;
 mod pattern;
 mod relay;
 mod remote;
+mod script_counts;
 mod sharing;
 mod subscribers;
 

@@ -61,6 +61,11 @@ impl RemoteSubscribers {
         self.read().values().map(of_node).sum()
     }
 
+    /// The most names that any one node has subscribers for.
+    pub(super) fn max_name_count(&self, kind: Kind) -> usize {
+        self.read().values().map(|counts| counts[kind as usize].len()).max().unwrap_or(0)
+    }
+
     /// The subscribed channels or patterns. One that has subscribers on several nodes appears several times.
     pub(super) fn names(&self, kind: Kind) -> Vec<Bytes> {
         self.read().values().flat_map(|counts| counts[kind as usize].keys()).cloned().collect()

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use kvstore_engine::events::Subscribers;
 use paxos::{Node, NodeId, metrics::Counter};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -16,6 +17,7 @@ use super::{
     pattern::matches,
     relay::Relay,
     remote::RemoteSubscribers,
+    script_counts,
     sharing::Sharing,
 };
 use crate::{
@@ -173,6 +175,11 @@ impl PubSub {
     /// The number of subscribers on all nodes.
     pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> u64 {
         self.local.count(kind, name) + self.remote.count(kind, name)
+    }
+
+    /// The counts for the log entry of a script that has these keys and arguments.
+    pub(crate) fn counts_for_script<'a>(&self, arguments: impl Iterator<Item = &'a [u8]>) -> Subscribers {
+        script_counts::select(&self.local, &self.remote, arguments)
     }
 
     fn losses(&self) -> MutexGuard<'_, Losses> {

@@ -85,9 +85,6 @@ struct Comparison {
     is_recent: bool,
     /// The commands queued since `MULTI`.
     queued: Vec<Command>,
-    /// Whether a nonexistent key is being watched. Unlike Redis, `kvstore` sees no change if that key is
-    /// created and then deleted.
-    watches_missing: bool,
     found: Differences,
 }
 
@@ -109,7 +106,6 @@ pub(crate) fn run(
         mode,
         is_recent,
         queued: Vec::new(),
-        watches_missing: false,
         found: Differences::default(),
     };
     let mut random = Random::new(seed);
@@ -139,7 +135,6 @@ pub(crate) fn run(
 impl Comparison {
     fn reset(&mut self) {
         self.queued.clear();
-        self.watches_missing = false;
         for client in [&mut self.theirs, &mut self.ours] {
             client.ask(command("DISCARD"));
             for line in [&format!("HELLO {}", self.version), "UNWATCH", "FLUSHALL", "SELECT 0"] {
@@ -176,23 +171,13 @@ impl Comparison {
             }
             if are_equal && !same::are_equivalent(command, &self.queued, &theirs, &ours) {
                 are_equal = false;
-                let has_missed =
-                    self.watches_missing && theirs.is_null() && command[0].eq_ignore_ascii_case(b"EXEC");
-                if !has_missed && !same::must_differ(command, &self.queued, &theirs, &ours) {
+                if !same::must_differ(command, &self.queued, &theirs, &ours) {
                     self.note(command, &pipeline[..at], theirs.clone(), ours);
                 }
             }
             match &command[0].to_ascii_uppercase()[..] {
                 _ if theirs.line == b"+QUEUED\r\n" => self.queued.push(command.clone()),
-                b"EXISTS" if at > 0 && pipeline[at - 1][0].eq_ignore_ascii_case(b"WATCH") => {
-                    let there = theirs.number().and_then(|there| usize::try_from(there).ok());
-                    self.watches_missing |= there != Some(command.len() - 1);
-                }
-                b"EXEC" | b"DISCARD" => {
-                    self.queued.clear();
-                    // Outside a transaction these commands fail, and keys stay watched.
-                    self.watches_missing &= theirs.is_error();
-                }
+                b"EXEC" | b"DISCARD" => self.queued.clear(),
                 _ => {}
             }
         }
@@ -205,7 +190,6 @@ impl Comparison {
         for client in [&mut self.theirs, &mut self.ours] {
             if !client.ask(command("DISCARD")).is_error() {
                 self.queued.clear();
-                self.watches_missing = false;
             }
         }
         ["7", "2", "1", "0"].iter().all(|database| {

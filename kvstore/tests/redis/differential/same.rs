@@ -84,7 +84,9 @@ pub(crate) fn are_equivalent(command: &Command, queued: &[Command], theirs: &Rep
         b"OBJECT" => match &subcommand[..] {
             // Redis' encoding depends on the history of a value.
             b"ENCODING" => are_strings,
-            b"REFCOUNT" | b"IDLETIME" => kinds == (b':', b':'),
+            b"REFCOUNT" => kinds == (b':', b':'),
+            // `kvstore` tracks it only under an eviction policy.
+            b"IDLETIME" => kinds.0 == b':' && String::from_utf8_lossy(&ours.line).contains("idle time"),
             b"FREQ" => are_errors && theirs.line.starts_with(ours.line.trim_ascii_end()),
             // The subcommand name is echoed as UTF-8.
             _ => are_errors,

@@ -30,6 +30,49 @@ fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
 }
 
 #[test]
+fn a_script_counts_the_subscribers_of_all_nodes_and_every_replica_agrees() {
+    let (cluster, mut listeners) = listening(&["--storage", "memory"]);
+    let mut publisher = Client::of_node(cluster.resp[1]);
+    // The channel is in neither the keys nor the arguments.
+    let script = "EVAL return(redis.call('INCRBY','receivers',redis.call('PUBLISH','ne'..'ws','hello'))) 0";
+    assert_eq!(publisher.say(script), ":3");
+    listeners.iter_mut().for_each(|listener| assert_eq!(listener.message(), b"hello"));
+    // A transaction counts when it is executed, not when it is queued.
+    assert_eq!([publisher.say("MULTI"), publisher.say(script)], ["+OK", "+QUEUED"]);
+    listeners[0].say("UNSUBSCRIBE");
+    listeners[1].say("UNSUBSCRIBE");
+    assert_eq!(publisher.say("EXEC"), "*1 (:4)");
+    for port in &cluster.resp {
+        assert_eq!(Client::of_node(*port).ask(command("GET receivers")).text, b"4");
+    }
+}
+
+#[test]
+fn among_many_channels_a_script_counts_those_that_it_is_given() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let [mut listener, mut publisher] = [(); 2].map(|()| Client::of_node(cluster.resp[0]));
+    let publish = |name: &str, arguments: &str| {
+        format!("EVAL return(redis.call('{name}',KEYS[1]or(ARGV[1]),'hello')) {arguments}")
+    };
+    assert_eq!(publisher.say(&publish("PUBLISH", "0 user:7")), ":0");
+    for user in 0..100 {
+        listener.say(&format!("SUBSCRIBE user:{user}"));
+        listener.say(&format!("SSUBSCRIBE shard:{user}"));
+    }
+    listener.say("PSUBSCRIBE *:8");
+    for (name, arguments, expected) in [
+        ("PUBLISH", "0 user:7 user:7", ":1"),
+        ("PUBLISH", "1 user:8", ":2"),
+        ("PUBLISH", "0 user:100", ":0"),
+        ("PUBLISH", "0 shard:7", ":0"),
+        ("SPUBLISH", "1 shard:8", ":1"),
+        ("SPUBLISH", "0 user:8", ":0"),
+    ] {
+        assert_eq!(publisher.say(&publish(name, arguments)), expected, "{name} {arguments}");
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_burst_that_exceeds_the_queue_between_nodes_arrives_whole() {
     // The subscribers may read slowly, and a busy node must not count as failed.
@@ -202,7 +245,7 @@ fn channel_permissions_are_enforced() {
         ("PSUBSCRIBE *", refused),
         ("PSUBSCRIBE app:1*", refused),
         ("SSUBSCRIBE other", refused),
-        ("EVAL return(redis.call('publish','app:2','x')) 0", ":1"),
+        ("EVAL return(redis.call('publish','app:2','x')) 0", ":0"),
     ] {
         assert_eq!(app.say(line), expected, "{line}");
     }

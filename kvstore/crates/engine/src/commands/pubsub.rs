@@ -2,7 +2,7 @@
 //! clients publish bypass the log.
 
 use super::prelude::*;
-use crate::spec::Flags;
+use crate::spec::{Flags, codec, subscribers::count_receivers};
 
 operations! {
     group = "pubsub";
@@ -13,8 +13,7 @@ operations! {
     SPUBLISH = writes(551, publish::<true>).named("spublish", 3, Keys::NONE).flags(Flags::PUBSUB).fast();
 }
 
-/// The reply is a constant, because the number of subscribers is not replicated. From cluster version 5 on it
-/// is 1, so that a script never concludes that nobody has received a message.
+/// Subscriptions are not replicated, so the reply counts only those that the script's node has put into the log entry.
 fn publish<const IS_SHARDED: bool>(
     ctx: &mut Context<'_>,
     mut operands: Operands<'_>,
@@ -23,5 +22,10 @@ fn publish<const IS_SHARDED: bool>(
     let channel = operands.required()?;
     let message = operands.required()?;
     ctx.publish(IS_SHARDED, channel, message);
-    reply_integer(reply, ctx.behavior().counts_script_publish)
+    let receivers = ctx.behavior().script_receivers.unwrap_or_else(|| {
+        let (receivers, steps) = count_receivers(codec::subscribers(ctx.entry), IS_SHARDED, channel);
+        ctx.charge(cost::GLOB_STEPS, steps as usize);
+        receivers
+    });
+    reply_count(reply, receivers)
 }

@@ -46,6 +46,7 @@ pub(crate) fn apply_entry(
         store.forget_previous();
     }
     let mut ctx = Context::for_write(store, Some(events), header);
+    ctx.entry = entry;
     let budget = ctx.budget();
     ctx.charge(cost::COMMAND, 1);
     let outcome = match ctx.store().memory {

@@ -1,18 +1,21 @@
 //! `MULTI`/`EXEC`: commands that execute atomically, provided that no watched key has changed.
 //!
-//! The operands are the number of watched keys, then the database, name and revision of each, and then the
+//! The operands are the number of watched keys, then the database, name and [`Watch`] of each, and then the
 //! commands, each encoded as in the log. The reply is an array of the commands' replies, or a null if a
 //! watched key has changed. As in Redis, a command's error rolls nothing back. A transaction that exceeds its
 //! limits is rolled back as a whole, at the same point on every replica.
 
+use std::collections::BTreeMap;
+
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, Operation, reads_nested, writes_nested};
-use crate::spec::{Limits, codec, finish_reply, normalize_nulls};
+use crate::spec::{Limits, Watch, codec, finish_reply, normalize_nulls};
+use crate::store::key_hash;
 
 operations! {
     group = "";
 
-    /// Executes a transaction: `watched (database key revision)* command*`.
+    /// Executes a transaction: `watched (database key watch)* command*`.
     EXEC = writes_nested(260, exec).deny_oom().timed();
     /// Executes a transaction whose commands only read.
     EXEC_READ = reads_nested(261, exec).timed();
@@ -76,19 +79,35 @@ fn exec(
     outcome
 }
 
-/// Consumes the watched keys and checks their revisions.
+/// Consumes the watched keys and checks that none has changed.
 fn are_unchanged(ctx: &Context<'_>, operands: &mut Operands<'_>) -> Outcome<bool> {
+    let store = ctx.store();
+    // By database and key hash, so that one pass over a database's removals checks all its keys.
+    let mut missing = BTreeMap::<u8, BTreeMap<u64, u64>>::new();
     for _ in 0..integer(operands.required()?)? {
         let database =
             u8::try_from(integer(operands.required()?)?).map_err(|_| CommandError::NotAnInteger)?;
         let key = operands.required()?;
-        let revision = operands.required()?;
-        let current = ctx.store().get(database, key).map_or(0, Record::revision);
-        if u64::try_from(integer(revision)?) != Ok(current) {
+        let watch = operands.required()?;
+        let keyspace = store.database(database);
+        let current = store.get(database, key).map(Record::revision);
+        let is_unchanged = match Watch::parse(watch).filter(|_| store.behavior().remembers_removals) {
+            Some(Watch::Present(since)) => {
+                current.is_some_and(|written| written <= since) && keyspace.removals.swapped <= since
+            }
+            Some(Watch::Missing(since)) => {
+                let earliest = missing.entry(database).or_default().entry(key_hash(key)).or_insert(since);
+                *earliest = since.min(*earliest);
+                // A key that has expired may still be stored.
+                current.is_none() && keyspace.stored(key).is_none_or(|record| record.revision() <= since)
+            }
+            Some(Watch::Revision(_)) | None => u64::try_from(integer(watch)?) == Ok(current.unwrap_or(0)),
+        };
+        if !is_unchanged {
             return Ok(false);
         }
     }
-    Ok(true)
+    Ok(!missing.iter().any(|(database, keys)| store.database(*database).removals.may_include(keys)))
 }
 
 /// Consumes the watched keys without checking them.

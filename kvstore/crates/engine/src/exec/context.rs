@@ -48,6 +48,8 @@ pub(crate) struct Context<'a> {
     events: Option<&'a mut EventBuffer>,
     /// The selected database, the timestamp and the client.
     header: Header,
+    /// The encoded log entry, or nothing for other commands.
+    pub(crate) entry: &'a [u8],
     meter: Meter,
     pub(crate) allowance: Allowance,
     /// The PRNG state. For a log entry it derives from the revision, so all replicas choose alike.
@@ -70,6 +72,7 @@ impl<'a> Context<'a> {
             is_replicated: true,
             events,
             header,
+            entry: &[],
             meter,
             allowance: Allowance::default(),
             random,
@@ -88,6 +91,7 @@ impl<'a> Context<'a> {
             is_replicated: false,
             events: None,
             header,
+            entry: &[],
             meter,
             allowance: Allowance::default(),
             random,

@@ -19,7 +19,7 @@ impl Classes {
     /// All classes.
     pub const ALL: Self = Self(u16::MAX);
     /// The classes that together report each change to a key or its TTL once.
-    pub const CHANGES: Self = Self(!(Self::NEW.0 | Self::MISSED.0 | Self::SCRIPT_CALLS.0));
+    pub const CHANGES: Self = Self(!(Self::NEW.0 | Self::SCRIPT_CALLS.0));
     /// Commands on keys of any type.
     pub const GENERIC: Self = Self(1);
     /// String commands.
@@ -38,8 +38,6 @@ impl Classes {
     pub const EXPIRED: Self = Self(1 << 7);
     /// The creation of a key.
     pub const NEW: Self = Self(1 << 8);
-    /// A read of a missing key. Never emitted, because reads are not replicated.
-    pub const MISSED: Self = Self(1 << 9);
     /// Not a keyspace event: the commands that scripts call, for `MONITOR`.
     pub const SCRIPT_CALLS: Self = Self(1 << 15);
     /// The eviction of a key.

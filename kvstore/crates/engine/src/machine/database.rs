@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use crate::commands::generic::{ScanOptions, random_key, scan_page};
 use crate::dispatch::{Dispatcher, Ready, probe};
 use crate::exec::{Context, Dispatch, Operation};
-use crate::spec::{CommandError, HASH_SLOTS, Header, codec};
+use crate::spec::{CommandError, HASH_SLOTS, Header, Watch, codec};
 use crate::store::{Cursor, Record, Store};
 
 /// Read access to one database of a group. See [`Machine::database`](crate::Machine::database).
@@ -34,9 +34,13 @@ impl Database<'_> {
         self.context().keyspace().len()
     }
 
-    /// The revision of the last write to `key`, or 0 if it does not exist.
-    pub fn revision(&self, key: &[u8]) -> u64 {
-        self.context().get(key).map_or(0, Record::revision)
+    /// What `EXEC` needs to find out whether `key` has changed since now.
+    pub fn watch(&self, key: &[u8]) -> Watch {
+        match self.store.get(self.header.database, key).map(Record::revision) {
+            written if !self.store.behavior().remembers_removals => Watch::Revision(written.unwrap_or(0)),
+            Some(_) => Watch::Present(self.store.revision()),
+            None => Watch::Missing(self.store.revision()),
+        }
     }
 
     /// The bytes that a key counts for in [`used_memory`](crate::eviction::UsageTracker::used_memory).

@@ -12,6 +12,7 @@
 //!
 //! | Section | Content |
 //! |---|---|
+//! | removals (cluster version 9, for each database that has any) | `database forgotten swapped`, then `key-hash revision` for each |
 //! | database | its number, then `revision expiry-time-or-0 key kind value` for each record |
 //! | nodes | as in format 1 |
 //! | scripts | `revision-of-last-use source` for each script |
@@ -42,7 +43,7 @@ use paxos::{SnapshotSource, placement::Map};
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
     ChangeSettings, ChangeStream, Changes, Damage, Functions, Import, Keyspace, Kind, Lag, Loader,
-    MemoryLimit, NodeAddresses, Part, Record, Store, StringBuf, Tables, Users,
+    MemoryLimit, NodeAddresses, Part, Record, Removal, Removals, Store, StringBuf, Tables, Users,
     tier::{Disk, StubReader, StubWriter, catch_disk_errors},
 };
 
@@ -73,6 +74,8 @@ const USERS: u64 = 4;
 const FUNCTIONS: u64 = 5;
 
 const SETTINGS: u64 = 6;
+
+const REMOVALS: u64 = 7;
 
 const IMPORT: u64 = 16;
 
@@ -132,6 +135,7 @@ pub(super) fn write(
         out.number(store.shards.groups() as u64)?;
         out.number(store.clock())?;
         out.number(store.revision())?;
+        store.removals().try_for_each(|(database, removals)| write_removals(&mut out, database, removals))?;
         let mut stub = Vec::new();
         for (number, keyspace) in store.take_databases() {
             out.section(DATABASE, keyspace.len())?;
@@ -213,6 +217,13 @@ fn write_value(out: &mut Writer<impl Write>, record: &Record, damage: &Damage) -
         Part::Table(rows) => out.number(rows as u64),
         Part::Row(row) => out.string(row.key).and_then(|()| out.string(row.value)),
     })
+}
+
+fn write_removals(out: &mut Writer<impl Write>, database: u8, removals: &Removals) -> io::Result<()> {
+    out.section(REMOVALS, removals.len() as u64)?;
+    let header = [database.into(), removals.forgotten, removals.swapped];
+    let entries = removals.iter().flat_map(|removal| [removal.hash, removal.revision]);
+    header.into_iter().chain(entries).try_for_each(|number| out.number(number))
 }
 
 fn write_functions(out: &mut Writer<impl Write>, functions: &Functions) -> io::Result<()> {
@@ -314,10 +325,10 @@ fn read_sections(
     if version > ClusterVersion::NEWEST {
         return Err(io::Error::new(io::ErrorKind::InvalidData, version.unsupported()));
     }
-    store.upgrade(version, None);
-    store.shards = u16::try_from(from.take_u64()?)
+    let shards = u16::try_from(from.take_u64()?)
         .map(Shards::new)
         .map_err(|_| invalid("invalid number of groups in the snapshot"))?;
+    store.upgrade(version, Some(shards));
     let clock = from.take_u64()?;
     let revision = from.take_u64()?;
     store.set_clock_and_revision(clock, revision);
@@ -331,6 +342,7 @@ fn read_sections(
                     .map_err(|_| invalid("invalid database number in the snapshot"))?;
                 read_database(from, count, store.database_mut(number), stubs.as_deref_mut())?;
             }
+            REMOVALS => read_removals(from, count, &mut store)?,
             NODES => read_nodes(from, count, &mut store)?,
             SETTINGS => read_settings(from, count, &mut store)?,
             SCRIPTS => {
@@ -460,6 +472,18 @@ fn read_tables(from: &mut Reader<impl Read>, kind: Kind, disk: Option<&Disk>) ->
         }
     }
     Ok(tables)
+}
+
+fn read_removals(from: &mut Reader<impl Read>, count: u64, store: &mut Store) -> io::Result<()> {
+    let database =
+        u8::try_from(from.take_u64()?).map_err(|_| invalid("invalid database number in the snapshot"))?;
+    let removals = &mut store.database_mut(database).removals;
+    removals.forgotten = from.take_u64()?;
+    removals.swapped = from.take_u64()?;
+    for _ in 0..count {
+        removals.push(Removal { hash: from.take_u64()?, revision: from.take_u64()? });
+    }
+    Ok(())
 }
 
 fn read_functions(from: &mut Reader<impl Read>, libraries: u64) -> io::Result<Functions> {

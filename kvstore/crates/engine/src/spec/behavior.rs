@@ -67,8 +67,8 @@ pub(crate) struct Behavior {
     pub(crate) scripts_select: bool,
     /// A script that calls `CLUSTER`, `SAVE` and the like is told that they are forbidden, not unknown.
     pub(crate) forbids_admin_in_scripts: bool,
-    /// `PUBLISH` in a script or transaction returns 1 instead of 0.
-    pub(crate) counts_script_publish: bool,
+    /// The reply to `PUBLISH` in a script. `None` counts the subscribers that its log entry names.
+    pub(crate) script_receivers: Option<u64>,
     /// Without a memory limit, `COPY` gives the new key memory of its own.
     pub(crate) copy_unshares: bool,
     /// Clients cannot change keys during an import, and a flush ends it.
@@ -89,6 +89,10 @@ pub(crate) struct Behavior {
     pub(crate) copies_whole_streams: bool,
     /// `TICK` removes expired idempotent IDs.
     pub(crate) expires_idempotent_ids: bool,
+    /// Each database remembers its recent removals, so `WATCH` notices a key that was created and removed again.
+    pub(crate) remembers_removals: bool,
+    /// `OBJECT IDLETIME` fails without an access history, instead of returning 0.
+    pub(crate) rejects_unknown_idle_time: bool,
     /// `DUMP` uses compact encodings and compression.
     pub(crate) compacts_dumps: bool,
 }
@@ -129,7 +133,7 @@ const V1: Behavior = Behavior {
     script_dialect: ScriptDialect::Legacy,
     scripts_select: false,
     forbids_admin_in_scripts: false,
-    counts_script_publish: false,
+    script_receivers: Some(0),
     copy_unshares: false,
     import_locks_keys: false,
     has_change_stream: false,
@@ -140,6 +144,8 @@ const V1: Behavior = Behavior {
     orders_releases: false,
     copies_whole_streams: false,
     expires_idempotent_ids: false,
+    remembers_removals: false,
+    rejects_unknown_idle_time: false,
     compacts_dumps: false,
 };
 
@@ -196,7 +202,7 @@ const V5: Behavior = Behavior {
     script_dialect: ScriptDialect::Redis8,
     scripts_select: true,
     forbids_admin_in_scripts: true,
-    counts_script_publish: true,
+    script_receivers: Some(1),
     copy_unshares: true,
     import_locks_keys: true,
     has_change_stream: true,
@@ -216,7 +222,8 @@ const V7: Behavior =
 
 const V8: Behavior = Behavior { compacts_dumps: true, ..V7 };
 
-const V9: Behavior = Behavior { ..V8 };
+const V9: Behavior =
+    Behavior { script_receivers: None, remembers_removals: true, rejects_unknown_idle_time: true, ..V8 };
 
 impl Behavior {
     #[inline]

@@ -3,9 +3,10 @@
 //! | Format | Bytes | Notes |
 //! |---|---|---|
 //! | 1 | `1 opcode (length operand)*` | the opcode is one byte |
-//! | 2 | `2 flags time? database? client? opcode (length operand)*` | unknown to the first release |
+//! | 2 | `2 flags time? database? client? subscribers? opcode (length operand)*` | unknown to the first release |
 //!
 //! Lengths, and the opcode in format 2, are LEB128 varints. `time` and `client` are 64-bit little-endian.
+//! `subscribers` (cluster version 9) is a length and [`Subscribers`](super::subscribers::Subscribers).
 //! Command names and RESP framing never enter the log.
 
 use std::cell::RefCell;
@@ -32,6 +33,8 @@ const HAS_DATABASE: u8 = 1 << 1;
 
 const HAS_CLIENT: u8 = 1 << 2;
 
+const HAS_SUBSCRIBERS: u8 = 1 << 3;
+
 /// The context in which a command runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
@@ -51,7 +54,9 @@ pub const NO_TOUCH: u64 = 0;
 /// Whether the bytes use a format that only a newer release knows.
 pub fn is_newer(bytes: &[u8]) -> bool {
     match bytes {
-        [FORMAT_WITH_HEADER, header, ..] => header & !(HAS_TIME | HAS_DATABASE | HAS_CLIENT) != 0,
+        [FORMAT_WITH_HEADER, header, ..] => {
+            header & !(HAS_TIME | HAS_DATABASE | HAS_CLIENT | HAS_SUBSCRIBERS) != 0
+        }
         [format, ..] => (FORMAT_WITH_HEADER + 1..=LAST_FORMAT).contains(format),
         [] => false,
     }
@@ -124,28 +129,41 @@ pub fn encode_with<'a>(
     let code = code.into();
     match u8::try_from(code) {
         Ok(code) if header == Header::default() => out.put_slice(&[FORMAT, code]),
-        _ => {
-            let has_time = if header.time.is_some() { HAS_TIME } else { 0 };
-            let has_database = if header.database > 0 { HAS_DATABASE } else { 0 };
-            let has_client = if header.client.is_some() { HAS_CLIENT } else { 0 };
-            out.put_slice(&[FORMAT_WITH_HEADER, has_time | has_database | has_client]);
-            if let Some(time) = header.time {
-                out.put_u64_le(time);
-            }
-            if header.database > 0 {
-                out.put_u8(header.database);
-            }
-            if let Some(client) = header.client {
-                out.put_u64_le(client);
-            }
-            put_varint(out, code.into());
-        }
+        _ => put_header(out, header, &[], code),
     }
     for arg in args {
         out.reserve(arg.len() + MAX_LENGTH_BYTES);
         put_varint(out, arg.len() as u64);
         out.put_slice(arg);
     }
+}
+
+/// Appends all that precedes the operands in format 2.
+#[inline]
+fn put_header(out: &mut BytesMut, header: Header, subscribers: &[u8], code: Opcode) {
+    let has_time = if header.time.is_some() { HAS_TIME } else { 0 };
+    let has_database = if header.database > 0 { HAS_DATABASE } else { 0 };
+    let has_client = if header.client.is_some() { HAS_CLIENT } else { 0 };
+    let has_subscribers = if subscribers.is_empty() { 0 } else { HAS_SUBSCRIBERS };
+    out.put_slice(&[FORMAT_WITH_HEADER, has_time | has_database | has_client | has_subscribers]);
+    if let Some(time) = header.time {
+        out.put_u64_le(time);
+    }
+    if header.database > 0 {
+        out.put_u8(header.database);
+    }
+    if let Some(client) = header.client {
+        out.put_u64_le(client);
+    }
+    if !subscribers.is_empty() {
+        put_operand(out, subscribers);
+    }
+    put_varint(out, code.into());
+}
+
+pub(super) fn put_operand(out: &mut impl BufMut, operand: &[u8]) {
+    put_varint(out, operand.len() as u64);
+    out.put_slice(operand);
 }
 
 /// The bytes are not a command that this release knows: they are corrupt, or a newer release wrote them.
@@ -174,10 +192,31 @@ fn parts(bytes: &[u8]) -> Option<(Header, Opcode, &[u8])> {
             if flags & HAS_CLIENT != 0 {
                 header.client = Some(number(&mut rest)?);
             }
+            if flags & HAS_SUBSCRIBERS != 0 {
+                rest = skip_operand(rest)?;
+            }
             let code = Opcode::try_from(take_varint(&mut rest)?).ok()?;
             Some((header, code, rest))
         }
         _ => None,
+    }
+}
+
+#[cold]
+fn skip_operand(bytes: &[u8]) -> Option<&[u8]> {
+    let mut operands = Operands::of(bytes);
+    operands.next().map(|_| operands.rest)
+}
+
+/// The encoded subscriber counts of a command. Empty if it has none.
+pub(crate) fn subscribers(command: &[u8]) -> &[u8] {
+    match command {
+        [FORMAT_WITH_HEADER, flags, rest @ ..] if flags & HAS_SUBSCRIBERS != 0 => {
+            let fields = [(HAS_TIME, 8), (HAS_DATABASE, 1), (HAS_CLIENT, 8)];
+            let start = fields.iter().filter(|(flag, _)| flags & flag != 0).map(|(_, bytes)| bytes).sum();
+            rest.get(start..).and_then(|rest| Operands::of(rest).next()).unwrap_or_default()
+        }
+        _ => &[],
     }
 }
 
@@ -198,8 +237,31 @@ pub fn replace_time(command: &mut [u8], time: u64) -> bool {
 
 /// A copy of a command with this timestamp, after `front_bytes` zeros. `None` if it is malformed.
 pub fn with_time(command: &[u8], front_bytes: usize, time: u64) -> Option<BytesMut> {
-    let (header, code, operands) = decode_with_header(command).ok()?;
-    Some(encoded_with(Header { time: Some(time), ..header }, front_bytes, code, operands))
+    with_header(command, front_bytes, Header { time: Some(time), ..header(command) })
+}
+
+/// Like [`with_time`], for the whole header.
+pub fn with_header(command: &[u8], front_bytes: usize, header: Header) -> Option<BytesMut> {
+    rewritten(command, front_bytes, header, subscribers(command))
+}
+
+/// Like [`with_time`], for the subscriber counts that `PUBLISH` reports to the command's scripts. A node without
+/// cluster version 9 halts at the result.
+pub fn with_subscribers(command: &[u8], front_bytes: usize, subscribers: &[u8]) -> Option<BytesMut> {
+    rewritten(command, front_bytes, header(command), subscribers)
+}
+
+fn rewritten(command: &[u8], front_bytes: usize, header: Header, subscribers: &[u8]) -> Option<BytesMut> {
+    let (_, code, operands) = decode_with_header(command).ok()?;
+    if subscribers.is_empty() {
+        return Some(encoded_with(header, front_bytes, code, operands));
+    }
+    let header_bytes = MAX_HEADER_BYTES + MAX_LENGTH_BYTES + subscribers.len();
+    let mut out = BytesMut::with_capacity(front_bytes + header_bytes + operands.rest.len());
+    out.put_bytes(0, front_bytes);
+    put_header(&mut out, header, subscribers, code);
+    out.put_slice(operands.rest);
+    Some(out)
 }
 
 /// The opcode and the operands of a command. Fails if an operand is truncated.
@@ -226,6 +288,10 @@ pub struct Operands<'a> {
 }
 
 impl<'a> Operands<'a> {
+    pub(super) const fn of(encoded: &'a [u8]) -> Self {
+        Self { rest: encoded }
+    }
+
     /// The next operand. Fails if there is none.
     pub fn required(&mut self) -> Result<&'a [u8], Malformed> {
         self.next().ok_or(Malformed)
@@ -320,8 +386,19 @@ mod tests {
     }
 
     #[test]
+    fn subscribers_are_pinned_and_survive_a_new_header() {
+        let counted = with_subscribers(&encoded(0, 1_u8, [&b"key"[..]]), 0, b"counts").unwrap();
+        assert_eq!(counted[..], *b"\x02\x08\x06counts\x01\x03key");
+        let fields = Header { time: Some(1), database: 2, client: Some(3) };
+        let changed = with_time(&with_header(&counted, 0, fields).unwrap(), 0, 4).unwrap();
+        let (found, code, mut operands) = decode_with_header(&changed).unwrap();
+        assert_eq!((found, code), (Header { time: Some(4), ..fields }, 1));
+        assert_eq!((subscribers(&changed), operands.next()), (&b"counts"[..], Some(&b"key"[..])));
+    }
+
+    #[test]
     fn another_format_is_malformed() {
-        for newer in [&[3, 1][..], &[LAST_FORMAT], &[FORMAT_WITH_HEADER, 8, 1]] {
+        for newer in [&[3, 1][..], &[LAST_FORMAT], &[FORMAT_WITH_HEADER, 16, 1]] {
             assert!(is_newer(newer));
             assert_eq!(decode(newer).unwrap_err(), Malformed);
         }

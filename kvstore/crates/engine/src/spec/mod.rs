@@ -15,9 +15,11 @@ pub(crate) mod limits;
 pub(crate) mod patterns;
 pub(crate) mod reply;
 pub(crate) mod slots;
+pub(crate) mod subscribers;
 
 pub(crate) use paxos::internal::varint::{put as put_varint, take as take_varint};
 pub(crate) mod version;
+pub(crate) mod watch;
 
 pub(crate) use self::{
     behavior::Behavior,
@@ -33,4 +35,5 @@ pub(crate) use self::{
     reply::{Outcome, Reply, finish_reply, normalize_nulls},
     slots::{HASH_SLOTS, Shards, hash_slot, tagged_slot},
     version::ClusterVersion,
+    watch::Watch,
 };

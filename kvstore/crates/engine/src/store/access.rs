@@ -192,9 +192,8 @@ impl Shard {
         }
     }
 
-    /// A key without an entry has been idle for as long as the clock has run.
-    pub(super) fn usage(&self, id: KeyId) -> Usage {
-        self.aging.usage(self.entry(id).unwrap_or_default())
+    pub(super) fn usage(&self, id: KeyId) -> Option<Usage> {
+        self.entry(id).map(|entry| self.aging.usage(entry))
     }
 
     pub(super) fn coldness(&self, id: KeyId) -> u64 {

@@ -25,6 +25,7 @@ use super::{
     expiry::ExpiryIndex,
     prefetch::prefetch_records,
     record::{Contribution, HashedKey, POSITION_BITS, Record},
+    removals::{Removal, Removals},
     tier::Disk,
 };
 use crate::spec::hash_slot;
@@ -46,6 +47,7 @@ pub struct Keyspace {
     pub revision: u64,
     /// The state of the key before the most recent write.
     pub(crate) previous: Previous,
+    pub(crate) removals: Removals,
     undo_log: UndoLog<Self>,
     /// The longest string that is stored in one piece. Unlimited before cluster version 4, where the digest
     /// of a string can only be computed from all its bytes.
@@ -86,6 +88,7 @@ impl Default for Keyspace {
             clock: 0,
             revision: 0,
             previous: Previous::default(),
+            removals: Removals::default(),
             undo_log: UndoLog::default(),
             max_flat_bytes: usize::MAX,
             scratch: Vec::new(),
@@ -222,6 +225,7 @@ impl Keyspace {
         let name = HashedKey::of(key);
         let record = self.slots.of_mut(key).take(&name)?;
         self.sums.remove(&record.contribution());
+        self.removals.push(removal(&record));
         Some(record)
     }
 
@@ -234,7 +238,8 @@ impl Keyspace {
     /// An empty keyspace with the same clock, revision, string layout and disk.
     pub(super) fn empty_like(&self) -> Self {
         let Self { clock, revision, max_flat_bytes, .. } = *self;
-        Self { clock, revision, max_flat_bytes, disk: self.disk.clone(), ..Self::default() }
+        let removals = self.removals.empty_like();
+        Self { clock, revision, removals, max_flat_bytes, disk: self.disk.clone(), ..Self::default() }
     }
 
     pub(crate) const fn disk(&self) -> Option<&Disk> {
@@ -248,11 +253,29 @@ impl Keyspace {
     /// Removes all keys, keeping the revision and the clock.
     pub fn clear(&mut self) {
         let empty = Self { undo_log: mem::take(&mut self.undo_log), ..self.empty_like() };
-        let old = mem::replace(self, empty);
+        let mut old = mem::replace(self, empty);
+        mem::swap(&mut self.removals, &mut old.removals);
+        self.removals.push_all(old.iter().map(removal), old.len(), self.revision);
         if self.undo_log.is_active() {
             return self.undo_log.push(Undo::All(Box::new(old)));
         }
         old.discard();
+    }
+
+    /// Exchanges all keys with `other`. Each keeps its own history of removals.
+    pub(super) fn swap(&mut self, other: &mut Self) {
+        let now = self.revision;
+        let mut histories = [&mut *self, &mut *other].map(|keyspace| mem::take(&mut keyspace.removals));
+        for (history, (leaving, arriving)) in histories.iter_mut().zip([(&*self, &*other), (&*other, &*self)])
+        {
+            history.mark_swapped(now);
+            history.push_all(leaving.iter().map(removal), leaving.len(), now);
+            // An arriving key keeps its old revision, so its later removal would not show that it was here.
+            let arrivals = arriving.iter().map(|record| Removal { revision: now, ..removal(record) });
+            history.push_all(arrivals, arriving.len(), now);
+        }
+        mem::swap(self, other);
+        [self.removals, other.removals] = histories;
     }
 
     /// Drops the keyspace, on a background thread if it is large.
@@ -304,8 +327,9 @@ impl Keyspace {
 
     /// Rolls back the writes made after `since`.
     pub(crate) fn rollback(&mut self, since: Mark) {
-        // The log is set aside, so that the writes below are not logged.
+        // These are set aside, so that the writes below are neither logged nor taken for removals.
         let mut undo_log = mem::take(&mut self.undo_log);
+        let removals = mem::take(&mut self.removals);
         for undo in undo_log.end(since).into_iter().rev() {
             match undo {
                 Undo::Scope => {}
@@ -318,7 +342,12 @@ impl Keyspace {
             }
         }
         self.undo_log = undo_log;
+        self.removals = removals;
     }
+}
+
+fn removal(record: &Record) -> Removal {
+    Removal { hash: record.hash, revision: record.revision() }
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ mod memory;
 mod prefetch;
 pub(crate) mod record;
 mod record_tree;
+mod removals;
 pub(crate) mod sample;
 mod scripts;
 pub(crate) mod settings;
@@ -51,6 +52,7 @@ pub(crate) use self::{
     memory::{Evictable, MemoryLimit},
     prefetch::PREFETCH_BATCH,
     record::{FIELD_EXPIRY_TABLE, MESSAGE_EXPIRY_PREFIX, MESSAGE_EXPIRY_TABLE, POSITION_BITS, Part, Record},
+    removals::{Removal, Removals},
     settings::Settings,
     state::{NodeAddresses, Store, Totals},
     string::{StringBuf, StringRef},

@@ -17,6 +17,7 @@ use super::{
     lag::Lag,
     memory::MemoryLimit,
     record::Record,
+    removals::Removals,
     scripts::Scripts,
     settings::Settings,
     tier::{Disk, ValueCache, catch_disk_errors},
@@ -150,6 +151,14 @@ impl Store {
         }
         self.level = self.level.max(version);
         self.shards = shards.unwrap_or(self.shards);
+        self.enable_removals();
+    }
+
+    fn enable_removals(&mut self) {
+        let shards = self.shards;
+        if self.behavior().remembers_removals {
+            self.databases_mut().for_each(|(_, keyspace)| keyspace.removals.enable(shards));
+        }
     }
 
     /// The addresses of the cluster's nodes, by node ID.
@@ -177,6 +186,11 @@ impl Store {
         let revision = self.revision();
         self.set_clock_and_revision(other.clock(), other.revision());
         other.set_clock_and_revision(clock, revision);
+        // The keys may come from a cluster version that records no removals.
+        for store in [self, other] {
+            store.databases_mut().for_each(|(_, keyspace)| keyspace.removals = Removals::default());
+            store.enable_removals();
+        }
     }
 
     /// Continues at a later revision.
@@ -378,10 +392,17 @@ impl Store {
         let low = one.min(other);
         let high = one.max(other);
         if low < high {
-            let moved = mem::take(self.database_mut(high));
-            *self.database_mut(high) = mem::replace(self.database_mut(low), moved);
+            let mut moved = mem::take(self.database_mut(high));
+            self.database_mut(low).swap(&mut moved);
+            *self.database_mut(high) = moved;
         }
         Ok(())
+    }
+
+    /// The histories of removals that are not empty, each with the number of its database.
+    pub(crate) fn removals(&self) -> impl Iterator<Item = (u8, &Removals)> {
+        let all = self.databases().map(|(number, keyspace)| (number, &keyspace.removals));
+        all.filter(|(_, removals)| !removals.is_empty())
     }
 
     /// All unexpired records, each with the number of its database.
@@ -498,6 +519,7 @@ impl Store {
             rest.wrapping_add(self.memory.map_or(0, MemoryLimit::digest)).wrapping_add(self.changes.digest());
         let rest =
             rest.wrapping_add(self.placement.as_ref().map_or(0, |map| key_hash(&map.to_digest_bytes())));
+        let rest = self.removals().fold(rest, |sum, (number, it)| mix(sum ^ u64::from(number)) ^ it.digest());
         mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
     }
 }

@@ -180,8 +180,8 @@ impl UsageTracker {
         self.shard(id).set(id, usage, self.keys());
     }
 
-    /// The usage of a key, and the policy under which it is recorded.
-    pub(crate) fn usage(&self, database: u8, key: &[u8]) -> (Usage, EvictionPolicy) {
+    /// The usage of a key if it is known, and the policy under which it is recorded.
+    pub(crate) fn usage(&self, database: u8, key: &[u8]) -> (Option<Usage>, EvictionPolicy) {
         let id = KeyId::of(database, key_hash(key));
         let shard = self.shard(id);
         (shard.usage(id), shard.aging.settings.policy)

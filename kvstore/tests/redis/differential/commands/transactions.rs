@@ -17,14 +17,7 @@ pub(super) fn next(random: &mut Random) -> Vec<Command> {
         random.command(&template)
     };
     for _ in 0..random.below(3) {
-        let command = one_of(random, BEFORE);
-        // The comparison needs to know whether the watched keys exist.
-        let looks = command[0].eq_ignore_ascii_case(b"WATCH").then(|| {
-            let keys = command[1..].iter().cloned();
-            std::iter::once(b"EXISTS".to_vec()).chain(keys).collect()
-        });
-        commands.push(command);
-        commands.extend(looks);
+        commands.push(one_of(random, BEFORE));
     }
     // A command that changes nothing must not abort the transaction.
     for _ in 0..random.below(3) {

@@ -25,7 +25,7 @@ const HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-/// The help while accesses are not recorded. Scripts can see it, so it is replicated behavior.
+/// The help while accesses are not recorded, before cluster version 9. Scripts can see it, so it is replicated behavior.
 const HELP_WITHOUT_HISTORY: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
@@ -62,12 +62,23 @@ fn encoding(ctx: &Context<'_>, record: &Record) -> &'static str {
     }
 }
 
+fn unknown_idle_time(ctx: &Context<'_>) -> CommandError {
+    invalid(if ctx.is_replicated() {
+        "idle time is not available in a script or transaction that can write; use EVAL_RO or a single command"
+    } else if ctx.access_history().is_none() {
+        "An LRU maxmemory policy is not selected, idle time not tracked."
+    } else {
+        "the idle time of this key is unknown, because this node has no record of its last access"
+    })
+}
+
 fn object(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let known = [("encoding", 2), ("freq", 2), ("help", 1), ("idletime", 2), ("refcount", 2)];
     let name = subcommand("object", &known, &operands)?;
     let history = ctx.access_history();
+    let is_never_idle = history.is_none() && !ctx.behavior().rejects_unknown_idle_time;
     let Some(key) = operands.nth(1) else {
-        return reply_help(reply, if history.is_some() { HELP } else { HELP_WITHOUT_HISTORY });
+        return reply_help(reply, if is_never_idle { HELP_WITHOUT_HISTORY } else { HELP });
     };
     let Some(record) = ctx.get(key) else { return reply_null(reply) };
     match name {
@@ -76,11 +87,14 @@ fn object(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
         _ => {
             let (usage, policy) = history.map_or_default(|it| it.usage(ctx.database(), key));
             match (name, policy.is_lfu()) {
-                ("idletime", false) => write::count(reply, usage.idle_seconds().into()),
+                ("idletime", false) if is_never_idle => write::integer(reply, 0),
+                ("idletime", false) => {
+                    write::count(reply, usage.ok_or_else(|| unknown_idle_time(ctx))?.idle_seconds().into());
+                }
                 ("idletime", true) => {
                     return Err(invalid("An LFU maxmemory policy is selected, idle time not tracked."));
                 }
-                (_, true) => write::count(reply, usage.count.into()),
+                (_, true) => write::count(reply, usage.unwrap_or_default().count.into()),
                 (_, false) => {
                     return Err(invalid(
                         "An LFU maxmemory policy is not selected, access frequency not tracked.",

@@ -198,7 +198,19 @@ fn a_logged_script_cannot_see_the_access_history_of_its_node() {
     node.ask("SET k 1");
     node.at_second(7);
     let script = "return(redis.call('object','idletime','k')) 0";
-    assert_eq!([node.ask(&format!("EVAL {script}")), node.ask(&format!("EVAL_RO {script}"))], [":0", ":7"]);
+    assert!(node.ask(&format!("EVAL {script}")).starts_with("-ERR idle time is not available"));
+    assert_eq!(node.ask(&format!("EVAL_RO {script}")), ":7");
+}
+
+#[test]
+fn an_unknown_idle_time_is_an_error() {
+    let mut untracked = Replica::new();
+    untracked.check(&[("OBJECT IDLETIME k", "_"), ("SET k 1", "+OK")]);
+    assert!(untracked.ask("OBJECT IDLETIME k").contains("idle time not tracked"));
+    let mut tracked = Tracked::of(untracked, AllKeysLru);
+    tracked.at_second(7);
+    assert!(tracked.ask("OBJECT IDLETIME k").contains("no record of its last access"));
+    Replica::at(ClusterVersion::V8).check(&[("SET k 1", "+OK"), ("OBJECT IDLETIME k", ":0")]);
 }
 
 #[test]

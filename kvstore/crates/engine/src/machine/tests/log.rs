@@ -254,13 +254,16 @@ fn the_cluster_version_enables_operations_and_an_unknown_one_halts_the_machine()
     assert_eq!((restored.run(op::VERSION, &[]).as_str(), restored.digest()), (":2\r\n", machine.digest()));
 
     let mut newer = machine.store().clone();
-    newer.upgrade(ClusterVersion(9), None);
+    let unknown = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
+    newer.upgrade(unknown, None);
     let machine = Machine::with_store(newer, Slot(9));
     let error = Machine::default().restore(Slot(9), &mut &saved(&machine)[..]).unwrap_err();
-    let why = "the group is at cluster version 9, but this node knows versions up to 8";
-    assert_eq!(error, MachineError::outdated(why));
+    let newest = ClusterVersion::NEWEST;
+    let why =
+        format!("the group is at cluster version {unknown}, but this node knows versions up to {newest}");
+    assert_eq!(error, MachineError::outdated(why.clone()));
     let mut payload = BytesMut::new();
-    codec::encode(&mut payload, op::UPGRADE.code, [&b"9"[..]]);
+    codec::encode(&mut payload, op::UPGRADE.code, [unknown.to_string().as_bytes()]);
     let error = restored.try_apply_one(payload.freeze()).unwrap_err();
     assert_eq!(error, MachineError::outdated(why));
 }

@@ -77,7 +77,8 @@ fn a_database_answers_typed_reads() {
     replica.check(&[("SET k v", "+OK"), ("XADD s 5-1 f v", "$3 5-1"), ("MOVE s 3", ":1")]);
     let [first, third, unused] = [0, 3, 7].map(|number| replica.machine.database(number, None));
     assert_eq!([first, third, unused].map(|database| database.key_count()), [1, 1, 0]);
-    assert_eq!((first.revision(b"k"), third.revision(b"k")), (2, 0));
+    assert_eq!(first.watch(b"k"), crate::Watch::Present(first.store.revision()));
+    assert_eq!(third.watch(b"k"), crate::Watch::Missing(first.store.revision()));
     assert_eq!((first.random_key(), unused.random_key()), (Some(Bytes::from("k")), None));
     assert_eq!((first.memory_usage(b"k"), first.memory_usage(b"s")), (Some(64), None));
     assert_eq!(third.last_stream_id(b"s"), Ok("5-1".into()));
