@@ -64,7 +64,7 @@ pub(super) fn select<'a>(
 fn all_names(local: &LocalSubscribers, remote: &RemoteSubscribers, kind: Kind) -> Option<BTreeSet<Bytes>> {
     match local.name_count(kind).max(remote.max_name_count(kind)) {
         0 => Some(BTreeSet::new()),
-        ..=MAX_ALL_NAMES => {
+        1..=MAX_ALL_NAMES => {
             let names: BTreeSet<_> = local.names(kind).into_iter().chain(remote.names(kind)).collect();
             let bytes: usize = names.iter().map(Bytes::len).sum();
             (names.len() <= MAX_ALL_NAMES && bytes <= MAX_ALL_BYTES).then_some(names)
