@@ -154,8 +154,10 @@ kinds! {
     NoSpace = "no_space", Critical;
     /// The node takes no traffic, whatever the condition of its replicas.
     NotReady = "not_ready", Notice;
-    /// The node refuses clients, because it has as many as it may.
+    /// The node refuses clients or closes their connections, because it has as many as it may.
     ClientLimit = "client_limit", Warning;
+    /// An HTTP port refuses or ends calls, because its clients hold as much memory as they may.
+    ClientMemory = "client_memory", Warning;
     /// Clients need no password, although they probably should.
     NoPassword = "no_password", Warning;
     /// Clients can no longer log in with the node's password, which still protects its peer port.

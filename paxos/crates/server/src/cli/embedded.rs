@@ -15,7 +15,7 @@ use super::{
 use crate::{config::Config, failure::Failure, program::Program, server::Server};
 
 /// These concern the process or the service's routes, which belong to the other program.
-const OMITTED: [&str; 4] = ["config", "witness", "listen", "tls-listen"];
+const OMITTED: [&str; 5] = ["config", "witness", "listen", "tls-listen", "client-memory-mib"];
 
 impl<R: 'static> Server<R> {
     /// Adds the flags of a node to a program's own `command`. If a name is taken, the node's flag gets the prefix `node-`.

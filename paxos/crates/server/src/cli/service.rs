@@ -16,7 +16,7 @@ use super::{
 use crate::{
     admin::{Http, Protocol, commands::describe_matching},
     backup::BackupFormat,
-    config::{Config, DEFAULT_HTTP, DEFAULT_LISTEN, NodeConfig},
+    config::{Config, DEFAULT_CLIENT_MEMORY_MIB, DEFAULT_HTTP, DEFAULT_LISTEN, NodeConfig},
     failure::{Failure, Result},
     net::{Certificates, PeerTls, Secret},
     program::Program,
@@ -72,6 +72,10 @@ pub(super) struct ServeFlags {
     /// The listener for the service's own routes, or off [default: 127.0.0.1:7001, or off with --tls-listen]
     #[arg(long, env = "PROGRAM_LISTEN", value_name = "HOST:PORT")]
     listen: Option<String>,
+    /// The memory for the requests and responses of those routes. Beyond it, calls are refused. The node needs
+    /// about four times as much
+    #[arg(long, env = "PROGRAM_CLIENT_MEMORY_MIB", value_name = "MIB", default_value_t = DEFAULT_CLIENT_MEMORY_MIB)]
+    client_memory_mib: u32,
     /// The listener for administration, the web page, /metrics, /livez, /readyz and /trafficz [default: 127.0.0.1:7201, or
     /// off with --tls-http]
     ///
@@ -265,6 +269,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         allow_unauthenticated_access,
         allow_unauthenticated_peers,
         advertise_http,
+        client_memory_mib,
         tls_listen,
         tls_http,
         tls_peers,
@@ -286,6 +291,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         state_engine,
         listen,
         tls_listen,
+        client_memory_mib,
         http,
         tls_http,
         advertise_http,

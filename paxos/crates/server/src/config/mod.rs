@@ -11,6 +11,6 @@ pub(crate) use self::{
     automatic::MAX_INITIAL_MEMBERS,
     exposure::{PeerPort, Review},
     node::{require_tcp, storage_engine},
-    server::{DEFAULT_HTTP, DEFAULT_LISTEN},
+    server::{DEFAULT_CLIENT_MEMORY_MIB, DEFAULT_HTTP, DEFAULT_LISTEN},
 };
 pub use self::{automatic::Automatic, exposure::Exposure, node::NodeConfig, server::Config};

@@ -16,6 +16,8 @@ use crate::{
 
 pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:7001";
 pub(crate) const DEFAULT_HTTP: &str = "127.0.0.1:7201";
+pub(crate) const DEFAULT_CLIENT_MEMORY_MIB: u32 = 128;
+const MIN_CLIENT_MEMORY_MIB: u32 = 16;
 
 /// The settings of a node. Each field corresponds to a flag of `serve`, whose `--help` has the details.
 /// Addresses are `host:port`; with port 0, the system picks the port of an HTTP listener.
@@ -32,6 +34,8 @@ pub struct Config {
     pub listen: Option<String>,
     /// The TLS listener for those routes.
     pub tls_listen: Option<String>,
+    /// The memory for the requests and responses of those routes, in MiB.
+    pub client_memory_mib: u32,
     /// The plaintext listener for administration, probes, metrics and the web page.
     pub http: Option<String>,
     /// The TLS listener for the same.
@@ -73,6 +77,7 @@ impl Config {
             state_engine: None,
             listen: Some(DEFAULT_LISTEN.into()),
             tls_listen: None,
+            client_memory_mib: DEFAULT_CLIENT_MEMORY_MIB,
             http: Some(DEFAULT_HTTP.into()),
             tls_http: None,
             advertise_http: None,
@@ -107,6 +112,11 @@ impl Config {
                 "--password-file with another password",
             )
             .into());
+        }
+        if self.client_memory_mib < MIN_CLIENT_MEMORY_MIB {
+            return Err(Failure::usage(format!(
+                "--client-memory-mib must be at least {MIN_CLIENT_MEMORY_MIB}"
+            )));
         }
         self.check_listeners(program, has_routes)?;
         self.security(program).map(drop)

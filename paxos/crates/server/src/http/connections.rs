@@ -3,9 +3,11 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use axum::BoxError;
 use tokio::time::timeout;
 
 use super::{
+    budget::{Budget, shed},
     http1, http2,
     preface::Peeked,
     session::{MAX_IDLE, Session},
@@ -41,18 +43,27 @@ impl Limits {
 }
 
 /// Serves connections until `stopped` completes, then closes them gracefully.
-pub(crate) async fn serve(site: Arc<Site>, listeners: ListenerSet, limits: Limits, stopped: impl Future) {
+pub(crate) async fn serve(
+    site: Arc<Site>,
+    listeners: ListenerSet,
+    limits: Limits,
+    budget: Arc<Budget>,
+    stopped: impl Future,
+) {
     let Limits { connections: max_connections, drain, allows_http2 } = limits;
     let serve = |Admitted { incoming, peer, ticket, closer }| {
         serve_connection(
             incoming,
-            Session { peer, site: Arc::clone(&site), ticket, closer, drain },
+            Session { peer, site: Arc::clone(&site), budget: Arc::clone(&budget), ticket, closer, drain },
             allows_http2,
         )
     };
-    Pool { name: "HTTP", listeners, max_connections, drain }
-        .run(stopped, |event| site.notify(event), serve)
-        .await;
+    let pool = Pool { name: "HTTP", listeners, max_connections, drain };
+    tokio::select! {
+        biased;
+        () = pool.run(stopped, |event| site.notify(event), serve) => {}
+        never = shed(&budget) => match never {},
+    }
 }
 
 async fn serve_connection(incoming: Box<dyn Accepted>, mut session: Session, allows_http2: bool) {
@@ -63,8 +74,10 @@ async fn serve_connection(incoming: Box<dyn Accepted>, mut session: Session, all
         _ = &mut session.closer => return,
     };
     let ended = match opened {
-        Ok(stream) if allows_http2 && stream.is_http2() => http2::serve(stream, session).await,
-        Ok(stream) => http1::serve(stream, session).await,
+        Ok(stream) if allows_http2 && stream.is_http2() => {
+            http2::serve(stream, session).await.map_err(BoxError::from)
+        }
+        Ok(stream) => http1::serve(stream, session).await.map_err(BoxError::from),
         Err(error) => return tracing::debug!(%error, "an HTTP connection has ended before its first request"),
     };
     if let Err(error) = ended {
@@ -89,6 +102,10 @@ mod tests {
         net::{Listeners, pool::PoolEvent, socket::listener_set},
         platform::Startup,
     };
+
+    fn budget() -> Arc<Budget> {
+        Budget::new(1 << 20, Arc::default(), "")
+    }
 
     async fn send(address: SocketAddr, text: &str) -> TcpStream {
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -119,6 +136,7 @@ mod tests {
             site,
             listener_set(Listeners::from(listener)),
             limits,
+            budget(),
             std::future::pending::<()>(),
         ));
 
@@ -146,7 +164,7 @@ mod tests {
         site.attach(Router::new().route("/endless", get(endless)), move |event| _ = events.send(event));
         let limits = Limits { connections: 2, ..Limits::OPERATORS };
         let listeners = listener_set(Listeners::from(listener));
-        tokio::spawn(serve(site, listeners, limits, std::future::pending::<()>()));
+        tokio::spawn(serve(site, listeners, limits, budget(), std::future::pending::<()>()));
 
         let mut streams = Vec::new();
         for _ in 0..3 {

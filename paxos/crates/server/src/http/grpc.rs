@@ -7,7 +7,12 @@ use axum::{
 };
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
+use super::ending::Cause;
+
+const DEADLINE_EXCEEDED: u16 = 4;
+const RESOURCE_EXHAUSTED: u16 = 8;
 const UNIMPLEMENTED: u16 = 12;
+const INTERNAL: u16 = 13;
 const UNAVAILABLE: u16 = 14;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 const MAX_MESSAGE_BYTES: usize = 1 << 10;
@@ -18,10 +23,12 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 
-/// Turns an HTTP error into a status, because a client would discard its text.
+/// Turns an HTTP error into a status. A client would discard its text, and take 429, 502 and 504 for `UNAVAILABLE`.
 pub(super) async fn translate(response: Response) -> Response {
     let code = match response.status() {
         StatusCode::SERVICE_UNAVAILABLE => UNAVAILABLE,
+        StatusCode::TOO_MANY_REQUESTS => RESOURCE_EXHAUSTED,
+        StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => DEADLINE_EXCEEDED,
         StatusCode::NOT_FOUND => UNIMPLEMENTED,
         _ => return response,
     };
@@ -30,9 +37,22 @@ pub(super) async fn translate(response: Response) -> Response {
     without_messages(status(code, &lines.join(": ")))
 }
 
-/// The trailers of a call that its connection's end has interrupted.
-pub(super) fn interrupted() -> HeaderMap {
-    status(UNAVAILABLE, "the node is closing this connection; reconnect")
+/// The status of a call that the port ends before its response has begun.
+pub(super) fn unanswered(cause: Cause, may_have_executed: bool) -> HeaderMap {
+    let text = cause.text();
+    match cause {
+        _ if may_have_executed => {
+            status(DEADLINE_EXCEEDED, &format!("{text}: the call may have been executed"))
+        }
+        Cause::Memory => status(RESOURCE_EXHAUSTED, text),
+        Cause::Closing => status(UNAVAILABLE, text),
+    }
+}
+
+/// The status of one that it ends later. gRPC never repeats such a call by itself, and etcd's clients resume a
+/// watch only after these two codes.
+pub(super) fn broken_off(cause: Cause) -> HeaderMap {
+    status(if cause == Cause::Closing { UNAVAILABLE } else { INTERNAL }, cause.text())
 }
 
 pub(super) fn without_messages(status: HeaderMap) -> Response {

@@ -1,7 +1,8 @@
 //! The HTTP ports: a service's routes, and the probes, metrics and web page for operators.
 
-mod body;
+mod budget;
 mod connections;
+mod ending;
 #[cfg(feature = "http2")]
 mod grpc;
 mod http1;
@@ -17,6 +18,7 @@ mod tests;
 
 pub use self::connections::MAX_CONNECTIONS;
 pub(crate) use self::{
+    budget::Budget,
     connections::{Limits, serve},
     login::require_password,
     responses::{has_flag, livez, metrics, overview, page, readyz},

@@ -1,4 +1,4 @@
-//! Replaces `http2.rs` when the `http2` feature is off.
+//! Replaces `http2/` when the `http2` feature is off.
 
 use std::sync::LazyLock;
 

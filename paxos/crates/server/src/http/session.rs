@@ -5,16 +5,20 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use paxos_transports::internal::Ticket;
 use tokio::sync::oneshot;
 
-use super::site::Site;
+use super::{budget::Budget, site::Site};
 pub(super) use crate::net::pool::CLOSE_TIMEOUT;
 
 /// How long a connection may stay open without a request.
 pub(super) const MAX_IDLE: Duration = Duration::from_mins(2);
 
+/// It also bounds the buffers of an HTTP/1.1 connection.
+pub(super) const MAX_HEADER_BYTES: u32 = 64 << 10;
+
 pub(super) struct Session {
     pub(super) peer: SocketAddr,
     pub(super) site: Arc<Site>,
-    /// Protected while a complete request is being answered.
+    pub(super) budget: Arc<Budget>,
+    /// Protected while a complete request or message is being answered.
     pub(super) ticket: Ticket,
     /// Receives the time within which to close gracefully. If it is dropped, that is [`CLOSE_TIMEOUT`].
     pub(super) closer: oneshot::Receiver<Duration>,

@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Limits, Site, serve};
+use super::{Budget, Limits, Site, serve};
 use crate::{
     net::{Listeners, socket::listener_set},
     platform::Startup,
@@ -47,7 +47,13 @@ impl Port {
         let stop = CancellationToken::new();
         let limits = Limits { connections: 3, drain: Duration::from_hours(1), allows_http2: true };
         let listeners = listener_set(Listeners::from(listener));
-        let served = tokio::spawn(serve(site.clone(), listeners, limits, stop.clone().cancelled_owned()));
+        let served = tokio::spawn(serve(
+            site.clone(),
+            listeners,
+            limits,
+            Budget::new(128 << 20, Arc::default(), ""),
+            stop.clone().cancelled_owned(),
+        ));
         Self { address, site, stop, served }
     }
 

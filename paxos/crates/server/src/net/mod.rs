@@ -4,6 +4,7 @@ pub(crate) mod address;
 #[cfg_attr(not(feature = "tls"), path = "no_certificates.rs")]
 mod certificates;
 pub(crate) mod connection;
+pub(crate) mod incidents;
 pub(crate) mod listener;
 pub(crate) mod login;
 pub(crate) mod pool;

@@ -2,28 +2,28 @@
 
 use std::{
     fmt,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use axum::Router;
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture, ready, select_all};
 use paxos::metrics::Exposition;
-use paxos_backends::Backend;
-use tokio::{sync::SetOnce, task::JoinSet, time::sleep};
+use tokio::{task::JoinSet, time::sleep};
 
 use super::{
     consensus,
     definition::{Definition, Extras, Routes, Task},
     directory::Claim,
     joining,
-    layout::Layout,
-    monitor, peer_password,
+    monitor,
+    open_files::{self, Shares},
+    peer_password,
     ports::{DRAIN_TIMEOUT, Frontend, IsReady, Port, Ports},
     renewal,
     routes::{self, Instance},
     self_check, sharding,
-    start::{self, CONNECTIONS_PER_SHARD, Registration, Start, Started},
+    start::{self, Registration, Start, Started},
 };
 use crate::{
     admin::{Admin, Report, Stop},
@@ -32,19 +32,14 @@ use crate::{
     config::{Config, check_mounted_routes},
     draining::Draining,
     failure::{Exit, Failure, Result},
-    http::{self, Limits, PoolEvent, Site},
+    http::{self, Budget, Limits, PoolEvent, Site},
     members::{self, Members},
-    platform::raise_open_files,
     state::{Event, Stage},
     tasks::Tasks,
 };
 
-const MAX_CLIENTS: u64 = 10_000;
-
-/// The file descriptors for snapshots, the state, peers, remote handles and operators.
-const RESERVED_FILES: u64 = 824;
-const FILES_PER_SHARD: u64 = 32;
-
+/// The budget of the operators' port.
+const OPERATORS_MEMORY: usize = 64 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running node, from [`Server::start`](crate::Server::start). Dropping it stops it abruptly, which loses no
@@ -70,24 +65,44 @@ pub struct Node<R> {
 /// An HTTP port that answers only the probes until it gets its routes.
 struct HttpPort {
     site: Arc<Site>,
+    limits: Limits,
+    budget: Arc<Budget>,
     /// The plaintext and the TLS listener.
     addresses: [Option<std::net::SocketAddr>; 2],
 }
 
 impl HttpPort {
+    fn for_service(ports: &mut Ports<()>, config: &Config) -> Result<Self> {
+        let flags = [("--listen", config.listen.as_ref()), ("--tls-listen", config.tls_listen.as_ref())];
+        let limits =
+            Limits { connections: (ports.max_connections)(), drain: DRAIN_TIMEOUT, allows_http2: true };
+        let advice = "let them send less at once and read their responses, or raise --client-memory-mib";
+        let bytes = (config.client_memory_mib as usize).saturating_mul(1 << 20);
+        Self::open(ports, flags, limits, Budget::new(bytes, Arc::clone(&ports.pressure.ended_calls), advice))
+    }
+
+    fn for_operators(ports: &mut Ports<()>, config: &Config) -> Result<Self> {
+        let flags = [("--http", config.http.as_ref()), ("--tls-http", config.tls_http.as_ref())];
+        let advice = "find out who sends so much to --http, or does not read its responses";
+        let budget = Budget::new(OPERATORS_MEMORY, Arc::clone(&ports.pressure.ended_calls), advice);
+        Self::open(ports, flags, Limits::OPERATORS, budget)
+    }
+
     fn open(
         ports: &mut Ports<()>,
         [plain, tls]: [(&'static str, Option<&String>); 2],
         limits: Limits,
+        budget: Arc<Budget>,
     ) -> Result<Self> {
         let acceptor = ports.certificates().map(|certificates| limits.acceptor(certificates));
         let Port { listeners, plain, tls } = ports.bind_with_tls(plain, tls, acceptor)?;
         let site = Site::starting(ports.startup.clone());
         let served = Arc::clone(&site);
+        let charged = Arc::clone(&budget);
         ports.serve("HTTP", limits.drain, async move |it| {
-            http::serve(served, listeners, limits, it.draining()).await;
+            http::serve(served, listeners, limits, charged, it.draining()).await;
         });
-        Ok(Self { site, addresses: [plain, tls] })
+        Ok(Self { site, limits, budget, addresses: [plain, tls] })
     }
 }
 
@@ -99,10 +114,14 @@ impl Node<()> {
             let layout = definition.application.layout();
             let storage = config.node.storage;
             let pools = definition.extras.listeners.len() + usize::from(!definition.extras.routes.is_empty());
-            let limit = move || max_clients(&layout, storage, pools.max(1) as u64);
+            // An application without such ports divides the open files itself.
+            let shares = Arc::new(OnceLock::new());
+            let divided = Arc::clone(&shares);
+            let limit =
+                move || divided.get_or_init(|| open_files::divide(&layout, storage, pools.max(1))).clients;
             let mut ports =
                 Ports::new(config.platform(definition.program), config.certificates.clone(), limit);
-            let started = Box::pin(Self::bind_and_load(definition, &config, &mut ports)).await;
+            let started = Box::pin(Self::bind_and_load(definition, &config, &mut ports, &shares)).await;
             // After a failure, the ports are closed on return.
             for server in &ports.servers {
                 server.tasks.stop(Duration::ZERO).await;
@@ -146,6 +165,7 @@ impl Node<()> {
         definition: Definition<()>,
         config: &Config,
         ports: &mut Ports<()>,
+        shares: &OnceLock<Shares>,
     ) -> Result<Self> {
         let layout = definition.application.layout();
         let setup = definition.setup(&layout, config)?;
@@ -157,23 +177,27 @@ impl Node<()> {
         ports.offset = config.port_offset;
         application.listen(ports)?;
         ports.offset = 0;
-        let flags = [("--listen", config.listen.as_ref()), ("--tls-listen", config.tls_listen.as_ref())];
-        let max_connections = Arc::clone(&ports.max_connections);
-        let limits = || Limits { connections: max_connections(), drain: DRAIN_TIMEOUT, allows_http2: true };
-        let service = (!routes.is_empty()).then(|| HttpPort::open(ports, flags, limits())).transpose()?;
+        let service = (!routes.is_empty()).then(|| HttpPort::for_service(ports, config)).transpose()?;
         ports.offset = config.port_offset;
         listeners.into_iter().try_for_each(|listen| listen(ports))?;
         ports.offset = 0;
         let listeners = &ports.bound();
-        let flags = [("--http", config.http.as_ref()), ("--tls-http", config.tls_http.as_ref())];
-        let operators = HttpPort::open(ports, flags, Limits::OPERATORS)?;
+        let operators = HttpPort::for_operators(ports, config)?;
 
-        let start =
-            Start { config, layout: &layout, startup: &ports.startup, http: operators.addresses, listeners };
+        let start = Start {
+            config,
+            layout: &layout,
+            startup: &ports.startup,
+            http: operators.addresses,
+            listeners,
+            max_handles: shares.get().map(|it| it.handles),
+        };
         let Started { running, page, consensus, local, launch, protocol, http, url, claim } =
             Box::pin(start.run(setup, application)).await?;
         let manifest = launch.manifest.clone();
         let setup = launch.setup.clone();
+        let pressure = ports.pressure.clone();
+        let exposed = service.as_ref().map(|port| (pressure.clone(), Arc::clone(&port.budget)));
         let instance = Arc::new(Instance {
             local: local.0.clone(),
             running,
@@ -182,6 +206,7 @@ impl Node<()> {
             monitor_password: config.monitor_password.clone(),
             allow_unauthenticated_access: config.allow_unauthenticated_access,
             own_metrics: Box::new(move |to: &mut Exposition| {
+                exposed.iter().for_each(|(pressure, budget)| pressure.expose(budget, to));
                 metrics.iter().for_each(|expose| expose(&(), to));
             }),
             is_witness: setup.is_witness,
@@ -233,10 +258,11 @@ impl Node<()> {
                 monitor::run(local, &**running, &setup, &data_groups),
                 renewal::run(local, &config),
                 peer_password::run(local, &**running),
+                pressure.report(&local.context),
                 local.log_warnings(&**running),
             );
         });
-        node.spawn_service(service.map(|port| (port.site, routes)), Arc::clone(&ports.loaded), tasks);
+        node.spawn_service(service.map(|port| (port, routes)), ports, tasks);
         Ok(node)
     }
 
@@ -253,11 +279,13 @@ impl Node<()> {
     /// Runs the program's own code once the state is prepared. An error or a panic fails the node.
     fn spawn_service(
         &self,
-        routes: Option<(Arc<Site>, Vec<Routes<()>>)>,
-        loaded: Arc<SetOnce<IsReady>>,
+        routes: Option<(HttpPort, Vec<Routes<()>>)>,
+        ports: &Ports<()>,
         tasks: Vec<Task<()>>,
     ) {
         let instance = Arc::clone(&self.instance);
+        let loaded = Arc::clone(&ports.loaded);
+        let pressure = ports.pressure.clone();
         let mut prepare: BoxFuture<'_, _> = Box::pin({
             let instance = Arc::clone(&instance);
             async move { instance.running.prepare(&instance.local).await }
@@ -275,15 +303,17 @@ impl Node<()> {
             prepare.await?;
             let Instance { local, running, .. } = &*instance;
             let first = running.groups().into_iter().next().ok_or(Failure::error("it runs no group"))?;
-            if let Some((site, routes)) = routes {
+            if let Some((HttpPort { site, limits, .. }, routes)) = routes {
                 let router = routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(())));
                 let draining = Draining(local.context.state.watch());
                 let counted = local.clone();
-                site.attach(routes::of_service(router, &first, draining, members), move |event| {
-                    if let PoolEvent::Open(count) = event {
-                        counted.context.connections.store(count, Relaxed);
-                    }
-                });
+                site.attach(
+                    routes::of_service(router, &first, draining, members),
+                    move |event| match event {
+                        PoolEvent::Open(count) => counted.context.connections.store(count, Relaxed),
+                        PoolEvent::Evicted => pressure.record_eviction("HTTP", limits.connections),
+                    },
+                );
             }
             let _ = loaded.set(is_ready(&instance));
             local.context.state.advance(Event::Prepared);
@@ -462,17 +492,6 @@ fn is_ready(instance: &Arc<Instance>) -> IsReady {
         let status = instance.upgrade().map(async |instance| instance.status().await.ready);
         Box::pin(OptionFuture::from(status).map(Option::unwrap_or_default))
     })
-}
-
-/// The limit for each of the `ports`. Clients must not use up the file descriptors that the log needs.
-fn max_clients(layout: &Layout, storage: Backend, ports: u64) -> usize {
-    let shards = layout.groups.unwrap_or(1).saturating_sub(1);
-    let reserved = RESERVED_FILES
-        + storage.max_open_files()
-        + u64::from(shards) * (FILES_PER_SHARD + CONNECTIONS_PER_SHARD as u64);
-    raise_open_files([ports * MAX_CLIENTS + reserved]);
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
-    (limit.saturating_sub(reserved).max(limit / 4) / ports).clamp(1, MAX_CLIENTS) as usize
 }
 
 fn start_archiving(instance: &Arc<Instance>) -> Tasks {

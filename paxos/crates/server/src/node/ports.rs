@@ -5,7 +5,7 @@ use std::{
     error::Error,
     fmt,
     net::SocketAddr,
-    sync::{Arc, Mutex, Once, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{sync::SetOnce, time::sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::pressure::Pressure;
 use crate::{
     error::{ConfigError, StartError},
     failure::Result,
@@ -49,6 +50,7 @@ pub struct Ports<R> {
     pub(super) loaded: Arc<SetOnce<IsReady>>,
     /// The limit of each port with a pool. It also raises the limit of open files.
     pub(super) max_connections: Arc<dyn Fn() -> usize + Send + Sync>,
+    pub(super) pressure: Pressure,
     replica: Arc<OnceLock<R>>,
     pub(super) servers: Vec<Frontend>,
 }
@@ -111,6 +113,7 @@ impl Ports<()> {
             startup: Startup::default(),
             loaded: Arc::default(),
             max_connections: Arc::new(max_connections),
+            pressure: Pressure::default(),
             replica: Arc::new(().into()),
             servers: Vec::new(),
         }
@@ -135,6 +138,7 @@ impl Ports<()> {
             startup: self.startup.clone(),
             loaded: self.loaded.clone(),
             max_connections: self.max_connections.clone(),
+            pressure: self.pressure.clone(),
             replica,
             servers: Vec::new(),
         };
@@ -214,6 +218,7 @@ impl<R: Clone + Send + Sync + 'static> Ports<R> {
     {
         let max_connections = (self.max_connections)();
         let pool = Pool { name, listeners: port.listeners, max_connections, drain: DRAIN_TIMEOUT };
+        let pressure = self.pressure.clone();
         self.serve(name, DRAIN_TIMEOUT, async move |clients| {
             let shared = Arc::new((handle, SetOnce::new()));
             let serve = |admitted: Admitted| {
@@ -235,12 +240,9 @@ impl<R: Clone + Send + Sync + 'static> Ports<R> {
                     }
                 }
             };
-            let warning = Once::new();
             let notify = |event| {
                 if event == PoolEvent::Evicted {
-                    warning.call_once(|| {
-                        tracing::warn!("the port for {name} has {max_connections} connections; each new one closes another");
-                    });
+                    pressure.record_eviction(name, max_connections);
                 }
             };
             let ready = clients.ready().map(|replica| replica.map(|replica| shared.1.set(replica).is_ok()));

@@ -18,6 +18,7 @@ use super::{
     consensus::{self, Stores},
     directory::{Claim, inspect, log_path},
     layout::{Kind, Layout},
+    open_files,
     page::{Page, StandardPage},
     peer_password, peer_tls,
     ports::Bound,
@@ -39,9 +40,6 @@ use crate::{
     state::{Event, State},
 };
 
-/// The connections of remote handles that a node accepts for each shard, in addition to the default.
-pub(super) const CONNECTIONS_PER_SHARD: usize = 32;
-
 type Boxed = Box<dyn Application<Replica = ()>>;
 
 /// A node whose ports are bound.
@@ -52,6 +50,8 @@ pub(super) struct Start<'a> {
     /// The plaintext and the TLS address of the operators' port.
     pub(super) http: [Option<SocketAddr>; 2],
     pub(super) listeners: &'a Bound,
+    /// The limit on the connections of remote handles, if they share the open files with other clients.
+    pub(super) max_handles: Option<usize>,
 }
 
 pub(super) struct Started {
@@ -202,7 +202,8 @@ impl Start<'_> {
             return Ok((transport.map_err(StartError::Transport)?, None));
         }
         let tcp = Tcp::bind_with(config, security).map_err(StartError::Transport)?;
-        let clients = accept_clients(&tcp, self.config, launch)?;
+        let max_handles = self.max_handles.unwrap_or_else(|| open_files::max_handles(manifest.groups));
+        let clients = accept_clients(&tcp, self.config, launch, max_handles)?;
         Ok((Box::new(tcp), Some(clients)))
     }
 
@@ -359,9 +360,9 @@ fn open_directory(
 }
 
 /// Lets handles in other processes connect to the peer port, by the program's or the cluster's name.
-fn accept_clients(tcp: &Tcp, config: &Config, launch: &Launch) -> Result<client::Server> {
+fn accept_clients(tcp: &Tcp, config: &Config, launch: &Launch, max_handles: usize) -> Result<client::Server> {
     let mut clients = ServerConfig::default();
-    clients.max_connections += CONNECTIONS_PER_SHARD * usize::from(launch.manifest.groups - 1);
+    clients.max_connections = max_handles;
     clients.aliases =
         [launch.setup.program.name, &launch.manifest.cluster_label()].map(ClusterId::from_name).into();
     if let Some(certificates) = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require)

@@ -1,0 +1,182 @@
+//! The calls of one connection.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use paxos_transports::internal::Ticket;
+use tokio::{sync::Notify, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use super::{call::Call, port::Budget};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// A response can be abandoned only with its connection.
+    Http1,
+    #[cfg(feature = "http2")]
+    Http2,
+}
+
+pub(crate) struct Client {
+    pub(super) budget: Arc<Budget>,
+    id: u64,
+    pub(crate) peer: SocketAddr,
+    pub(super) protocol: Protocol,
+    ticket: Ticket,
+    /// Its parts of the budget's totals.
+    pub(super) bytes: AtomicUsize,
+    open: AtomicUsize,
+    /// The number of large chunks that have not been written, and the size of the newest one.
+    pub(super) large_chunks: AtomicUsize,
+    pub(super) chunk_bytes: AtomicUsize,
+    /// Notified for each of those that has been written.
+    pub(super) turn: Notify,
+    /// Cancelled if only closing the connection frees its memory.
+    pub(crate) disconnect: CancellationToken,
+    calls: Mutex<Calls>,
+}
+
+struct Calls {
+    /// Oldest first.
+    open: BTreeMap<u64, Weak<Call>>,
+    next: u64,
+    /// Those that may have an effect. They protect the connection from eviction.
+    busy: usize,
+    idle_since: Instant,
+}
+
+impl Client {
+    pub(crate) fn new(
+        budget: Arc<Budget>,
+        peer: SocketAddr,
+        protocol: Protocol,
+        ticket: Ticket,
+    ) -> Arc<Self> {
+        let this = Arc::new(Self {
+            id: budget.next_client.fetch_add(1, Relaxed),
+            budget,
+            peer,
+            protocol,
+            ticket,
+            bytes: 0.into(),
+            open: 0.into(),
+            large_chunks: 0.into(),
+            chunk_bytes: 0.into(),
+            turn: Notify::new(),
+            disconnect: CancellationToken::new(),
+            calls: Mutex::new(Calls { open: BTreeMap::new(), next: 0, busy: 0, idle_since: Instant::now() }),
+        });
+        this.budget.clients().insert(this.id, Arc::downgrade(&this));
+        this
+    }
+
+    /// The call [has ended](Call::has_ended) already if the port cannot afford it.
+    pub(crate) fn begin<B>(self: &Arc<Self>, request: &hyper::Request<B>) -> Arc<Call> {
+        let budget = &self.budget;
+        let open = self.open.load(Relaxed);
+        let is_allowed = open == 0 || budget.calls.allows(budget.max_calls(), open, 1);
+        budget.calls.add(&self.open, 1);
+        let call = {
+            let mut calls = self.lock();
+            let id = calls.next;
+            calls.next += 1;
+            let call = Arc::new(Call::new(Arc::clone(self), id));
+            calls.open.insert(id, Arc::downgrade(&call));
+            call
+        };
+        if is_allowed {
+            call.hold_head(request);
+        } else {
+            call.shed();
+        }
+        call
+    }
+
+    pub(super) fn protect(&self) {
+        let mut calls = self.lock();
+        calls.busy += 1;
+        if calls.busy == 1 {
+            self.ticket.protect();
+        }
+    }
+
+    pub(super) fn finish(&self, id: u64, was_busy: bool) {
+        self.budget.calls.remove(&self.open, 1);
+        let mut calls = self.lock();
+        calls.open.remove(&id);
+        if calls.open.is_empty() {
+            calls.idle_since = Instant::now();
+        }
+        if was_busy {
+            calls.busy -= 1;
+            if calls.busy == 0 {
+                self.ticket.expose();
+            }
+        }
+    }
+
+    /// Oldest first.
+    pub(crate) fn calls(&self) -> Vec<Arc<Call>> {
+        self.lock().open.values().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Never drop a [`Call`] under this lock, which its drop takes.
+    fn lock(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(feature = "http2")]
+impl Client {
+    /// `None` while it has a call.
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        Some(self.lock()).filter(|calls| calls.open.is_empty()).map(|calls| calls.idle_since)
+    }
+
+    /// What a stream must await before it asks for its next chunk, if the connection is behind and the port is
+    /// tight. A burst of events for many watches then waits in the service, where they usually share memory.
+    ///
+    /// They may not, so only another budget's worth may wait. Further streams go ahead, and risk their end.
+    pub(crate) fn wait_for_turn(&self) -> Option<impl Future<Output = ()> + Send> {
+        /// Other clients may relieve the port, which notifies nobody.
+        const RECHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
+
+        struct Deferred<'a>(&'a AtomicUsize, usize);
+        impl Drop for Deferred<'_> {
+            fn drop(&mut self) {
+                self.0.fetch_sub(self.1, Relaxed);
+            }
+        }
+
+        let is_congested = || self.large_chunks.load(Relaxed) > 0 && self.budget.is_tight();
+        if !is_congested() {
+            return None;
+        }
+        let deferred = Deferred(&self.budget.deferred, self.chunk_bytes.load(Relaxed));
+        if deferred.0.fetch_add(deferred.1, Relaxed) + deferred.1 > self.budget.limit {
+            return None;
+        }
+        Some(async move {
+            let _deferred = deferred;
+            let mut turn = std::pin::pin!(self.turn.notified());
+            while is_congested() && tokio::time::timeout(RECHECK_INTERVAL, turn.as_mut()).await.is_err() {}
+        })
+    }
+
+    /// For a stream that has had its turn, but no large chunk.
+    pub(crate) fn pass_turn(&self) {
+        self.turn.notify_one();
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.budget.clients().remove(&self.id);
+    }
+}

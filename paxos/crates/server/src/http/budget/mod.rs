@@ -1,0 +1,29 @@
+//! Bounds the memory that the clients of one port occupy.
+//!
+//! A [`Budget`] belongs to a port, a [`Client`] to a connection, and a [`Call`] to a request. A call is charged
+//! for its request from the first byte until the response begins, and for its response until that is written.
+//!
+//! 1. A call that would grow beyond the budget ends, unless its client has less than an equal share.
+//! 2. The clients with more than their share then pay for that overdraft, in [`shedding`].
+//! 3. Once half the budget is in use, stalled calls end, and the streams of a connection take turns.
+//!
+//! A request is charged its declared size at once. So one that has been admitted can always finish, and
+//! half-received ones never wait for each other.
+
+mod call;
+mod chunk;
+mod client;
+mod meter;
+mod port;
+mod shedding;
+
+#[cfg(feature = "http2")]
+pub(super) use self::call::FREE_BYTES;
+pub(crate) use self::port::Budget;
+pub(super) use self::{
+    call::Call,
+    chunk::Chunk,
+    client::{Client, Protocol},
+    meter::Meter,
+    shedding::shed,
+};

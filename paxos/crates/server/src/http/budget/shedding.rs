@@ -1,0 +1,99 @@
+//! Takes memory back from clients while a port is tight.
+
+use std::{
+    cmp::Reverse,
+    convert::Infallible,
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use tokio::time::sleep;
+
+use super::{call::Holding, port::Budget};
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Inspections are counted instead of time, so that a node's own pause is not blamed on its clients.
+const MAX_STALLS: u32 = 20;
+
+/// Has no timer unless the port is tight.
+pub(crate) async fn shed(budget: &Budget) -> Infallible {
+    loop {
+        budget.tightened.notified().await;
+        while budget.is_tight() {
+            inspect(budget);
+            sleep(INTERVAL).await;
+        }
+    }
+}
+
+fn inspect(budget: &Budget) {
+    // Dropping a client takes the same lock.
+    let mut clients: Vec<Arc<_>> = budget.clients().values().filter_map(Weak::upgrade).collect();
+    clients.retain(|client| client.bytes.load(Relaxed) > 0);
+    let calls: Vec<_> = clients.iter().map(|client| client.calls()).collect();
+    let holdings: Vec<Vec<_>> = calls.iter().map(|all| all.iter().map(|it| it.inspect()).collect()).collect();
+    for (client, holdings) in clients.iter().zip(&holdings) {
+        // A chunk that is partly in the socket outlives the reset of its stream.
+        if holdings.iter().any(|it| it.has_ended && it.bytes > 0 && it.stalls >= MAX_STALLS) {
+            client.disconnect.cancel();
+        }
+    }
+    for (client, call) in victims(budget.limit, &holdings) {
+        calls.get(client).and_then(|all| all.get(call)).inspect(|call| call.shed());
+    }
+}
+
+/// The positions of the calls to end: those that have stalled, and then, to repay an overdraft, the newest ones
+/// of the clients that hold most. Each client's calls are ordered by age, oldest first.
+fn victims(limit: usize, clients: &[Vec<Holding>]) -> Vec<(usize, usize)> {
+    let mut victims = Vec::new();
+    let mut remaining = Vec::new();
+    for (client, calls) in clients.iter().enumerate() {
+        let charged = calls.iter().enumerate().filter(|(_, it)| it.bytes > 0 && !it.has_ended);
+        let (stalled, live): (Vec<_>, Vec<_>) = charged.partition(|(_, it)| it.stalls >= MAX_STALLS);
+        victims.extend(stalled.into_iter().map(|(call, _)| (client, call)));
+        remaining.push((live.iter().map(|(_, it)| it.bytes).sum::<usize>(), client, live));
+    }
+    let share = limit / clients.len().max(1);
+    let mut total: usize = remaining.iter().map(|(own, ..)| own).sum();
+    remaining.sort_by_key(|&(own, ..)| Reverse(own));
+    for (mut own, client, calls) in remaining {
+        for (call, holding) in calls.into_iter().rev().filter(|(_, it)| it.awaits_client) {
+            if total <= limit || own <= share {
+                break;
+            }
+            total -= holding.bytes;
+            own -= holding.bytes;
+            victims.push((client, call));
+        }
+    }
+    victims
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn moving(bytes: usize) -> Holding {
+        Holding { bytes, awaits_client: true, stalls: 0, has_ended: false }
+    }
+
+    #[test]
+    fn the_newest_calls_of_the_largest_client_repay_an_overdraft() {
+        assert_eq!(victims(100, &[vec![moving(20)], vec![moving(10); 8]]), []);
+        assert_eq!(victims(100, &[vec![moving(35)], vec![moving(10); 8]]), [(1, 7), (1, 6)]);
+    }
+
+    #[test]
+    fn a_small_client_does_not_pay_for_calls_that_are_being_executed() {
+        let executing = Holding { awaits_client: false, ..moving(100) };
+        assert_eq!(victims(100, &[vec![executing], vec![moving(20)]]), []);
+    }
+
+    #[test]
+    fn stalled_calls_pay_first_unless_they_hold_nothing() {
+        let stalled = |bytes| Holding { stalls: MAX_STALLS, ..moving(bytes) };
+        let ended = Holding { has_ended: true, ..stalled(10) };
+        assert_eq!(victims(100, &[vec![moving(90)], vec![stalled(0), stalled(20), ended]]), [(1, 1)]);
+    }
+}
