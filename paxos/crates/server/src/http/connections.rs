@@ -7,7 +7,7 @@ use axum::BoxError;
 use tokio::time::timeout;
 
 use super::{
-    budget::{Budget, shed},
+    budget::{Budget, Clients},
     http1, http2,
     preface::Peeked,
     session::{MAX_IDLE, Session},
@@ -51,10 +51,11 @@ pub(crate) async fn serve(
     stopped: impl Future,
 ) {
     let Limits { connections: max_connections, drain, allows_http2 } = limits;
+    let clients = Clients::new(budget);
     let serve = |Admitted { incoming, peer, ticket, closer }| {
         serve_connection(
             incoming,
-            Session { peer, site: Arc::clone(&site), budget: Arc::clone(&budget), ticket, closer, drain },
+            Session { peer, site: Arc::clone(&site), clients: Arc::clone(&clients), ticket, closer, drain },
             allows_http2,
         )
     };
@@ -62,7 +63,7 @@ pub(crate) async fn serve(
     tokio::select! {
         biased;
         () = pool.run(stopped, |event| site.notify(event), serve) => {}
-        never = shed(&budget) => match never {},
+        never = clients.shed() => match never {},
     }
 }
 

@@ -20,7 +20,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
-    budget::{Call, Chunk, Client, Meter, Protocol},
+    budget::{Call, Chunk, Meter, Protocol},
     ending::{self, Cause, LINGER},
     preface::Peeked,
     session::{CLOSE_TIMEOUT, MAX_HEADER_BYTES, MAX_IDLE, Session},
@@ -29,13 +29,13 @@ use super::{
 
 pub(super) async fn serve(
     stream: Peeked,
-    Session { peer, site, budget, ticket, closer, .. }: Session,
+    Session { peer, site, clients, ticket, closer, .. }: Session,
 ) -> hyper::Result<()> {
-    let client = Client::new(budget, peer, Protocol::Http1, ticket);
+    let client = clients.add(peer, Protocol::Http1, ticket);
     let disconnect = client.disconnect.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
-        respond(Arc::clone(&site), client.begin(&request), request)
+        respond(Arc::clone(&site), Call::begin(&client, &request), request)
     });
     let mut protocol = http1::Builder::new();
     // Without vectored writes, hyper would copy each chunk into a buffer that the budget does not see.

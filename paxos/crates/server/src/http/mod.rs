@@ -1,5 +1,6 @@
 //! The HTTP ports: a service's routes, and the probes, metrics and web page for operators.
 
+#[cfg_attr(not(feature = "http2"), expect(dead_code))]
 mod budget;
 mod connections;
 mod ending;

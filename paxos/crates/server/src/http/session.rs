@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use paxos_transports::internal::Ticket;
 use tokio::sync::oneshot;
 
-use super::{budget::Budget, site::Site};
+use super::{budget::Clients, site::Site};
 pub(super) use crate::net::pool::CLOSE_TIMEOUT;
 
 /// How long a connection may stay open without a request.
@@ -17,7 +17,7 @@ pub(super) const MAX_HEADER_BYTES: u32 = 64 << 10;
 pub(super) struct Session {
     pub(super) peer: SocketAddr,
     pub(super) site: Arc<Site>,
-    pub(super) budget: Arc<Budget>,
+    pub(super) clients: Arc<Clients>,
     /// Protected while a complete request or message is being answered.
     pub(super) ticket: Ticket,
     /// Receives the time within which to close gracefully. If it is dropped, that is [`CLOSE_TIMEOUT`].

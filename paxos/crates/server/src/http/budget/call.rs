@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::Waker,
@@ -11,7 +11,10 @@ use std::{
 use futures_util::task::AtomicWaker;
 use hyper::Request;
 
-use super::client::{Client, Protocol};
+use super::{
+    client::{Client, Protocol},
+    holder::{Holder, Holding},
+};
 
 /// A call of this size is not charged, so it touches no shared counter, and never ends for lack of bytes.
 pub(crate) const FREE_BYTES: usize = 4 << 10;
@@ -22,7 +25,7 @@ pub(crate) struct Call {
     pub(crate) client: Arc<Client>,
     id: u64,
     is_busy: AtomicBool,
-    /// Whether the client has sent or read something since the last [`inspect`](Self::inspect).
+    /// Whether the client has sent or read something since the last [inspection](Holder::inspect).
     pub(super) has_progress: AtomicBool,
     /// The task that serves it.
     task: AtomicWaker,
@@ -56,35 +59,27 @@ struct State {
     stalls: u32,
 }
 
-/// A call at one moment.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Holding {
-    pub(super) bytes: usize,
-    /// False for a call that is being executed, or is quiet.
-    pub(super) awaits_client: bool,
-    pub(super) stalls: u32,
-    pub(super) has_ended: bool,
-}
-
 impl Call {
-    pub(super) fn new(client: Arc<Client>, id: u64) -> Self {
-        Self {
-            client,
-            id,
+    /// It [has ended](Self::has_ended) already if the port cannot afford it.
+    pub(crate) fn begin<B>(client: &Arc<Client>, request: &Request<B>) -> Arc<Self> {
+        let is_allowed = client.may_begin();
+        let this = Arc::new_cyclic(|this: &Weak<Self>| Self {
+            client: Arc::clone(client),
+            id: client.begin(this.clone()),
             is_busy: false.into(),
             has_progress: false.into(),
             task: AtomicWaker::new(),
             state: Mutex::default(),
+        });
+        if !(is_allowed && this.hold_head(request)) {
+            this.shed();
         }
+        this
     }
 
     /// `task` is woken when the call ends, and when a backlog of its response shrinks.
     pub(crate) fn register(&self, task: &Waker) {
         self.task.register(task);
-    }
-
-    pub(crate) fn wake(&self) {
-        self.task.wake();
     }
 
     /// Protects the connection from eviction until the response is written.
@@ -108,25 +103,6 @@ impl Call {
         state.upload.is_actionable
     }
 
-    /// Ends it for lack of memory.
-    pub(super) fn shed(&self) {
-        let is_answered = {
-            let mut state = self.state();
-            if state.has_ended {
-                return;
-            }
-            state.has_ended = true;
-            state.stalls = 0;
-            state.is_answered
-        };
-        self.end();
-        self.client.budget.record_ended_call(self.client.peer);
-        if is_answered && self.client.protocol == Protocol::Http1 {
-            self.client.disconnect.cancel();
-        }
-        self.wake();
-    }
-
     /// The response begins, so the handler is done with what it has read.
     pub(crate) fn answer(&self) {
         self.set_busy();
@@ -147,16 +123,13 @@ impl Call {
         self.hold_upload(|upload| upload.is_actionable = true)
     }
 
-    pub(super) fn hold_head<B>(&self, request: &Request<B>) {
+    fn hold_head<B>(&self, request: &Request<B>) -> bool {
         let headers = request.headers().iter();
         let headers = headers.map(|(name, value)| name.as_str().len() + value.len() + BYTES_PER_HEADER);
         let target = request.uri().path_and_query().map_or(0, |it| it.as_str().len());
         let mut state = self.state();
         state.head = target + headers.sum::<usize>();
-        if !self.settle(&mut state) {
-            drop(state);
-            self.shed();
-        }
+        self.settle(&mut state)
     }
 
     /// False if the call has ended, possibly because of this change, which is then not made.
@@ -200,17 +173,8 @@ impl Call {
         }
     }
 
-    #[cfg(feature = "http2")]
     pub(crate) fn unwritten(&self) -> usize {
         self.state().unwritten
-    }
-
-    pub(super) fn inspect(&self) -> Holding {
-        let mut state = self.state();
-        let awaits_client = state.unwritten > FREE_BYTES || state.upload.is_awaited;
-        let has_progress = self.has_progress.swap(false, Relaxed);
-        state.stalls = if awaits_client && !has_progress { state.stalls.saturating_add(1) } else { 0 };
-        Holding { bytes: state.charged, awaits_client, stalls: state.stalls, has_ended: state.has_ended }
     }
 
     /// Charges what `state` holds. False if that is more than before, and more than the client may have.
@@ -249,6 +213,38 @@ impl Call {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Holder for Call {
+    fn inspect(&self) -> Holding {
+        let mut state = self.state();
+        let awaits_client = state.unwritten > FREE_BYTES || state.upload.is_awaited;
+        let has_progress = self.has_progress.swap(false, Relaxed);
+        state.stalls = if awaits_client && !has_progress { state.stalls.saturating_add(1) } else { 0 };
+        Holding { bytes: state.charged, awaits_client, stalls: state.stalls, has_ended: state.has_ended }
+    }
+
+    fn shed(&self) {
+        let is_answered = {
+            let mut state = self.state();
+            if state.has_ended {
+                return;
+            }
+            state.has_ended = true;
+            state.stalls = 0;
+            state.is_answered
+        };
+        self.end();
+        self.client.budget.record_ended_call(self.client.peer);
+        if is_answered && self.client.protocol == Protocol::Http1 {
+            self.client.disconnect.cancel();
+        }
+        self.wake();
+    }
+
+    fn wake(&self) {
+        self.task.wake();
     }
 }
 

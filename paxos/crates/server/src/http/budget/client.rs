@@ -3,29 +3,32 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use paxos_transports::internal::Ticket;
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
-use super::{call::Call, port::Budget};
+use super::{holder::Holder, port::Budget};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
     /// A response can be abandoned only with its connection.
     Http1,
-    #[cfg(feature = "http2")]
     Http2,
 }
 
 pub(crate) struct Client {
     pub(super) budget: Arc<Budget>,
-    id: u64,
     pub(crate) peer: SocketAddr,
     pub(super) protocol: Protocol,
     ticket: Ticket,
@@ -44,7 +47,7 @@ pub(crate) struct Client {
 
 struct Calls {
     /// Oldest first.
-    open: BTreeMap<u64, Weak<Call>>,
+    open: BTreeMap<u64, Weak<dyn Holder>>,
     next: u64,
     /// Those that may have an effect. They protect the connection from eviction.
     busy: usize,
@@ -52,14 +55,13 @@ struct Calls {
 }
 
 impl Client {
-    pub(crate) fn new(
+    pub(super) fn new(
         budget: Arc<Budget>,
         peer: SocketAddr,
         protocol: Protocol,
         ticket: Ticket,
     ) -> Arc<Self> {
-        let this = Arc::new(Self {
-            id: budget.next_client.fetch_add(1, Relaxed),
+        Arc::new(Self {
             budget,
             peer,
             protocol,
@@ -71,31 +73,22 @@ impl Client {
             turn: Notify::new(),
             disconnect: CancellationToken::new(),
             calls: Mutex::new(Calls { open: BTreeMap::new(), next: 0, busy: 0, idle_since: Instant::now() }),
-        });
-        this.budget.clients().insert(this.id, Arc::downgrade(&this));
-        this
+        })
     }
 
-    /// The call [has ended](Call::has_ended) already if the port cannot afford it.
-    pub(crate) fn begin<B>(self: &Arc<Self>, request: &hyper::Request<B>) -> Arc<Call> {
-        let budget = &self.budget;
+    pub(super) fn may_begin(&self) -> bool {
         let open = self.open.load(Relaxed);
-        let is_allowed = open == 0 || budget.calls.allows(budget.max_calls(), open, 1);
-        budget.calls.add(&self.open, 1);
-        let call = {
-            let mut calls = self.lock();
-            let id = calls.next;
-            calls.next += 1;
-            let call = Arc::new(Call::new(Arc::clone(self), id));
-            calls.open.insert(id, Arc::downgrade(&call));
-            call
-        };
-        if is_allowed {
-            call.hold_head(request);
-        } else {
-            call.shed();
-        }
-        call
+        open == 0 || self.budget.calls.allows(self.budget.max_calls(), open, 1)
+    }
+
+    /// Returns the id with which to [`finish`](Self::finish) it.
+    pub(super) fn begin(&self, call: Weak<dyn Holder>) -> u64 {
+        self.budget.calls.add(&self.open, 1);
+        let mut calls = self.lock();
+        let id = calls.next;
+        calls.next += 1;
+        calls.open.insert(id, call);
+        id
     }
 
     pub(super) fn protect(&self) {
@@ -122,18 +115,15 @@ impl Client {
     }
 
     /// Oldest first.
-    pub(crate) fn calls(&self) -> Vec<Arc<Call>> {
+    pub(crate) fn calls(&self) -> Vec<Arc<dyn Holder>> {
         self.lock().open.values().filter_map(Weak::upgrade).collect()
     }
 
-    /// Never drop a [`Call`] under this lock, which its drop takes.
+    /// Never drop a call under this lock, which its drop takes.
     fn lock(&self) -> MutexGuard<'_, Calls> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-#[cfg(feature = "http2")]
-impl Client {
     /// `None` while it has a call.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         Some(self.lock()).filter(|calls| calls.open.is_empty()).map(|calls| calls.idle_since)
@@ -145,7 +135,7 @@ impl Client {
     /// They may not, so only another budget's worth may wait. Further streams go ahead, and risk their end.
     pub(crate) fn wait_for_turn(&self) -> Option<impl Future<Output = ()> + Send> {
         /// Other clients may relieve the port, which notifies nobody.
-        const RECHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
+        const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
         struct Deferred<'a>(&'a AtomicUsize, usize);
         impl Drop for Deferred<'_> {
@@ -164,19 +154,13 @@ impl Client {
         }
         Some(async move {
             let _deferred = deferred;
-            let mut turn = std::pin::pin!(self.turn.notified());
-            while is_congested() && tokio::time::timeout(RECHECK_INTERVAL, turn.as_mut()).await.is_err() {}
+            let mut turn = pin!(self.turn.notified());
+            while is_congested() && timeout(RECHECK_INTERVAL, turn.as_mut()).await.is_err() {}
         })
     }
 
     /// For a stream that has had its turn, but no large chunk.
     pub(crate) fn pass_turn(&self) {
         self.turn.notify_one();
-    }
-}
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        self.budget.clients().remove(&self.id);
     }
 }

@@ -22,7 +22,6 @@ pub(crate) struct Meter {
 
 enum Format {
     Plain(Plain),
-    #[cfg_attr(not(feature = "http2"), expect(dead_code))]
     Grpc(Messages),
 }
 
@@ -55,7 +54,6 @@ impl Meter {
         Self { call, format: Format::Plain(Plain { declared, ..Plain::default() }) }
     }
 
-    #[cfg(feature = "http2")]
     pub(crate) fn grpc(call: Arc<Call>) -> Self {
         Self { call, format: Format::Grpc(Messages::default()) }
     }
@@ -65,10 +63,12 @@ impl Meter {
     }
 
     /// `queued` bytes wait for the handler now. False if the call has ended.
-    #[cfg(feature = "http2")]
     pub(crate) fn arrived(&self, queued: usize) -> bool {
         self.call.has_progress.store(true, Relaxed);
-        self.call.hold_upload(|upload| upload.queued = queued.saturating_sub(self.expected()))
+        self.call.hold_upload(|upload| {
+            upload.queued = queued.saturating_sub(self.expected());
+            upload.is_awaited = false;
+        })
     }
 
     /// Returns `chunk` if the handler may read it, after which `queued` bytes wait. `None` if the call has ended.

@@ -1,6 +1,6 @@
 //! Bounds the memory that the clients of one port occupy.
 //!
-//! A [`Budget`] belongs to a port, a [`Client`] to a connection, and a [`Call`] to a request. A call is charged
+//! A [`Budget`] belongs to a port, a [`Client`](client::Client) to a connection, and a [`Call`] to a request. A call is charged
 //! for its request from the first byte until the response begins, and for its response until that is written.
 //!
 //! 1. A call that would grow beyond the budget ends, unless its client has less than an equal share.
@@ -13,17 +13,12 @@
 mod call;
 mod chunk;
 mod client;
+mod holder;
 mod meter;
 mod port;
 mod shedding;
 
-#[cfg(feature = "http2")]
-pub(super) use self::call::FREE_BYTES;
 pub(crate) use self::port::Budget;
-pub(super) use self::{
-    call::Call,
-    chunk::Chunk,
-    client::{Client, Protocol},
-    meter::Meter,
-    shedding::shed,
-};
+pub(super) use self::{call::Call, chunk::Chunk, client::Protocol, meter::Meter, shedding::Clients};
+#[cfg(feature = "http2")]
+pub(super) use self::{call::FREE_BYTES, client::Client, holder::Holder};

@@ -1,17 +1,15 @@
 //! What all clients of a port hold, and whether one may have more.
 
 use std::{
-    collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use tokio::sync::Notify;
 
-use super::client::Client;
 use crate::net::incidents::Incidents;
 
 /// The budget allows one call for this many bytes. Calls are counted apart from their bytes, so that quiet
@@ -23,14 +21,11 @@ pub(crate) struct Budget {
     pub(super) bytes: Usage,
     pub(super) calls: Usage,
     /// An estimate of what the streams that wait for their turn have ready.
-    #[cfg_attr(not(feature = "http2"), expect(dead_code))]
     pub(super) deferred: AtomicUsize,
     /// One call at a time may be larger than the budget, so that only the service limits a message's size.
     pub(super) has_oversize_call: AtomicBool,
     /// Notified while the port [is tight](Self::is_tight).
     pub(super) tightened: Notify,
-    pub(super) next_client: AtomicU64,
-    clients: Mutex<BTreeMap<u64, Weak<Client>>>,
     incidents: Arc<Incidents>,
     /// The end of an alarm's text.
     advice: &'static str,
@@ -80,8 +75,6 @@ impl Budget {
             deferred: 0.into(),
             has_oversize_call: false.into(),
             tightened: Notify::new(),
-            next_client: 0.into(),
-            clients: Mutex::default(),
             incidents,
             advice,
         })
@@ -101,10 +94,6 @@ impl Budget {
 
     pub(super) fn is_tight(&self) -> bool {
         self.held() > self.limit / 2
-    }
-
-    pub(super) fn clients(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<Client>>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn record_ended_call(&self, peer: SocketAddr) {

@@ -3,32 +3,66 @@
 use std::{
     cmp::Reverse,
     convert::Infallible,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
+use paxos_transports::internal::Ticket;
 use tokio::time::sleep;
 
-use super::{call::Holding, port::Budget};
+use super::{
+    client::{Client, Protocol},
+    holder::Holding,
+    port::Budget,
+};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Inspections are counted instead of time, so that a node's own pause is not blamed on its clients.
 const MAX_STALLS: u32 = 20;
 
-/// Has no timer unless the port is tight.
-pub(crate) async fn shed(budget: &Budget) -> Infallible {
-    loop {
-        budget.tightened.notified().await;
-        while budget.is_tight() {
-            inspect(budget);
-            sleep(INTERVAL).await;
+/// The connections of a port.
+pub(crate) struct Clients {
+    budget: Arc<Budget>,
+    all: Mutex<Vec<Weak<Client>>>,
+}
+
+impl Clients {
+    pub(crate) fn new(budget: Arc<Budget>) -> Arc<Self> {
+        Arc::new(Self { budget, all: Mutex::default() })
+    }
+
+    pub(crate) fn add(&self, peer: SocketAddr, protocol: Protocol, ticket: Ticket) -> Arc<Client> {
+        let client = Client::new(Arc::clone(&self.budget), peer, protocol, ticket);
+        let mut all = self.all();
+        if all.len() == all.capacity() {
+            all.retain(|client| client.strong_count() > 0);
+            // Otherwise a full port would be searched for each new connection.
+            let open = all.len();
+            all.reserve(open);
         }
+        all.push(Arc::downgrade(&client));
+        client
+    }
+
+    /// Has no timer unless the port is tight.
+    pub(crate) async fn shed(&self) -> Infallible {
+        loop {
+            self.budget.tightened.notified().await;
+            while self.budget.is_tight() {
+                let clients = self.all().iter().filter_map(Weak::upgrade).collect();
+                inspect(self.budget.limit, clients);
+                sleep(INTERVAL).await;
+            }
+        }
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<Weak<Client>>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn inspect(budget: &Budget) {
-    // Dropping a client takes the same lock.
-    let mut clients: Vec<Arc<_>> = budget.clients().values().filter_map(Weak::upgrade).collect();
+fn inspect(limit: usize, mut clients: Vec<Arc<Client>>) {
     clients.retain(|client| client.bytes.load(Relaxed) > 0);
     let calls: Vec<_> = clients.iter().map(|client| client.calls()).collect();
     let holdings: Vec<Vec<_>> = calls.iter().map(|all| all.iter().map(|it| it.inspect()).collect()).collect();
@@ -38,7 +72,7 @@ fn inspect(budget: &Budget) {
             client.disconnect.cancel();
         }
     }
-    for (client, call) in victims(budget.limit, &holdings) {
+    for (client, call) in victims(limit, &holdings) {
         calls.get(client).and_then(|all| all.get(call)).inspect(|call| call.shed());
     }
 }

@@ -22,7 +22,7 @@ use super::{
     stream::{self, Shared},
 };
 use crate::http::{
-    budget::{Chunk, Client, Protocol},
+    budget::{Call, Chunk, Client, Protocol},
     preface::Peeked,
     session::{CLOSE_TIMEOUT, MAX_HEADER_BYTES, MAX_IDLE, Session},
 };
@@ -44,11 +44,11 @@ const LAST_WORDS: Duration = Duration::from_millis(250);
 
 pub(crate) async fn serve(
     stream: Peeked,
-    Session { peer, site, budget, ticket, mut closer, drain }: Session,
+    Session { peer, site, clients, ticket, mut closer, drain }: Session,
 ) -> Result<(), h2::Error> {
     let shared = Arc::new(Shared {
         site,
-        client: Client::new(budget, peer, Protocol::Http2, ticket),
+        client: clients.add(peer, Protocol::Http2, ticket),
         closing: CancellationToken::new(),
         is_interrupted: false.into(),
         is_overdue: false.into(),
@@ -103,7 +103,7 @@ async fn accept(
 ) -> Result<(), h2::Error> {
     let mut accepting = pin!(async {
         while let Some((request, response)) = connection.accept().await.transpose()? {
-            let call = shared.client.begin(&request);
+            let call = Call::begin(&shared.client, &request);
             tokio::spawn(stream::serve(Arc::clone(shared), call, request, response));
         }
         Ok(())

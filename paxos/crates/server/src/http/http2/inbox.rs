@@ -7,7 +7,7 @@ use std::{
     collections::VecDeque,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
 };
 
 use axum::{body::Body, http::HeaderMap};
@@ -15,7 +15,10 @@ use bytes::{Bytes, BytesMut};
 use h2::{FlowControl, RecvStream};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
-use crate::http::{budget::Meter, ending::Interrupted};
+use crate::http::{
+    budget::{Holder as _, Meter},
+    ending::Interrupted,
+};
 
 /// Smaller frames are joined. All are copied, because each would keep the connection's whole read buffer alive.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -128,7 +131,7 @@ impl Drop for Inbox {
 impl Queue {
     fn receive(&mut self, source: &mut RecvStream, context: &mut Context<'_>) -> Poll<Progress> {
         loop {
-            match std::task::ready!(source.poll_data(context)) {
+            match ready!(source.poll_data(context)) {
                 Some(Ok(frame)) => self.push(&frame),
                 Some(Err(_)) => return Poll::Ready(Progress::Failed),
                 None => break,

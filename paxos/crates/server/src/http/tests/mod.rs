@@ -1,74 +1,91 @@
-//! HTTP/2 on a port, with a client in the same process.
+//! A port, with its clients in the same process.
+
+mod flow;
+mod memory;
+mod retries;
 
 use std::{convert::Infallible, future::poll_fn, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
 use axum::{
     Router,
     body::{Body, to_bytes},
+    extract::DefaultBodyLimit,
     http::{HeaderMap, Request, StatusCode, header},
     routing::post,
 };
-use futures_util::{future::join_all, stream::pending};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, future::join_all, stream::pending};
 use hyper::{
     Response,
     body::{Body as _, Incoming},
-    client::conn::http2::{SendRequest, handshake},
+    client::conn::http2::{Builder, SendRequest},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::{
     io::AsyncWriteExt as _,
     net::{TcpListener, TcpStream},
-    sync::Notify,
+    sync::{Notify, mpsc},
     task::JoinHandle,
-    time::{pause, resume, sleep},
+    time::{pause, resume, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{Budget, Limits, Site, serve};
 use crate::{
-    net::{Listeners, socket::listener_set},
+    net::{Listeners, incidents::Incidents, socket::listener_set},
     platform::Startup,
 };
 
+const MIB: usize = 1 << 20;
+const HOUR: Duration = Duration::from_hours(1);
 const GRPC: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/grpc")];
 
 struct Port {
     address: SocketAddr,
     site: Arc<Site>,
+    budget: Arc<Budget>,
+    incidents: Arc<Incidents>,
     stop: CancellationToken,
     served: JoinHandle<()>,
 }
 
 impl Port {
-    async fn starting() -> Self {
+    async fn starting(budget: usize, drain: Duration) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let site = Site::starting(Startup::default());
         let stop = CancellationToken::new();
-        let limits = Limits { connections: 3, drain: Duration::from_hours(1), allows_http2: true };
+        let limits = Limits { connections: 3, drain, allows_http2: true };
         let listeners = listener_set(Listeners::from(listener));
+        let incidents = Arc::default();
+        let budget = Budget::new(budget, Arc::clone(&incidents), "");
         let served = tokio::spawn(serve(
             site.clone(),
             listeners,
             limits,
-            Budget::new(128 << 20, Arc::default(), ""),
+            Arc::clone(&budget),
             stop.clone().cancelled_owned(),
         ));
-        Self { address, site, stop, served }
+        Self { address, site, budget, incidents, stop, served }
     }
 
     async fn serving(more: Router) -> Self {
-        let this = Self::starting().await;
+        Self::starting(128 * MIB, HOUR).await.with(more)
+    }
+
+    fn with(self, more: Router) -> Self {
         let routes = more
             .route("/watch", post(async || (GRPC, endless())))
             .route("/echo", post(async |text: String| text));
-        this.site.attach(routes, |_| ());
-        this
+        self.site.attach(routes.layer(DefaultBodyLimit::disable()), |_| ());
+        self
     }
 
     async fn connect(&self) -> Client {
         let stream = TokioIo::new(TcpStream::connect(self.address).await.unwrap());
-        let (sender, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
+        let mut settings = Builder::new(TokioExecutor::new());
+        settings.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30);
+        let (sender, connection) = settings.handshake(stream).await.unwrap();
         Client(sender, tokio::spawn(connection))
     }
 }
@@ -91,6 +108,32 @@ impl Client {
     }
 }
 
+/// A gRPC message.
+fn message(length: usize) -> Bytes {
+    [&[0][..], &u32::try_from(length).unwrap().to_be_bytes(), &vec![b'a'; length]].concat().into()
+}
+
+/// A body that sends `first`, then what its sender is given, and ends when that is dropped.
+fn open_body(first: Bytes) -> (mpsc::UnboundedSender<Bytes>, Body) {
+    let (sender, mut chunks) = mpsc::unbounded_channel();
+    sender.send(first).unwrap();
+    let chunks = futures_util::stream::poll_fn(move |context| chunks.poll_recv(context));
+    (sender, Body::from_stream(chunks.map(Ok::<_, Infallible>)))
+}
+
+async fn length(body: Body) -> Result<usize, axum::Error> {
+    body.into_data_stream().try_fold(0, async |length, chunk| Ok(length + chunk.len())).await
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_mins(2), wait).await.expect("the condition never held");
+}
+
 fn endless() -> Body {
     Body::from_stream(pending::<Result<String, Infallible>>())
 }
@@ -100,13 +143,13 @@ async fn trailers(mut response: Response<Incoming>) -> HeaderMap {
     frame.unwrap().unwrap().into_trailers().unwrap()
 }
 
-async fn text(response: Response<Incoming>) -> bytes::Bytes {
+async fn text(response: Response<Incoming>) -> Bytes {
     to_bytes(Body::new(response.into_body()), 100).await.unwrap()
 }
 
 #[tokio::test]
 async fn a_call_is_unavailable_while_the_node_loads_and_an_unknown_method_is_unimplemented() {
-    let port = Port::starting().await;
+    let port = Port::starting(128 * MIB, HOUR).await;
     let client = port.connect().await;
     let refused = client.call("/echo").await;
     assert_eq!((refused.status(), refused.headers()["grpc-status"].as_bytes()), (StatusCode::OK, &b"14"[..]));
