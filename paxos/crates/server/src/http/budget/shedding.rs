@@ -66,11 +66,8 @@ fn inspect(limit: usize, mut clients: Vec<Arc<Client>>) {
     clients.retain(|client| client.bytes.load(Relaxed) > 0);
     let calls: Vec<_> = clients.iter().map(|client| client.calls()).collect();
     let holdings: Vec<Vec<_>> = calls.iter().map(|all| all.iter().map(|it| it.inspect()).collect()).collect();
-    for (client, holdings) in clients.iter().zip(&holdings) {
-        // A chunk that is partly in the socket outlives the reset of its stream.
-        if holdings.iter().any(|it| it.has_ended && it.bytes > 0 && it.stalls >= MAX_STALLS) {
-            client.disconnect.cancel();
-        }
+    for client in blocked(limit, &holdings) {
+        clients.get(client).inspect(|client| client.disconnect.cancel());
     }
     for (client, call) in victims(limit, &holdings) {
         calls.get(client).and_then(|all| all.get(call)).inspect(|call| call.shed());
@@ -104,6 +101,21 @@ fn victims(limit: usize, clients: &[Vec<Holding>]) -> Vec<(usize, usize)> {
     victims
 }
 
+/// The positions of the clients to disconnect. If one does not even read its socket, the chunk that is partly
+/// written outlives the reset of its stream. Such chunks may hold a quarter of the budget.
+fn blocked(limit: usize, clients: &[Vec<Holding>]) -> Vec<usize> {
+    let is_stuck = |call: &&Holding| call.has_ended && call.stalls >= MAX_STALLS;
+    let stuck = clients.iter().map(|calls| calls.iter().filter(is_stuck).map(|it| it.bytes).sum::<usize>());
+    let mut stuck: Vec<_> = stuck.zip(0..).collect();
+    stuck.sort_unstable();
+    let mut total = 0;
+    let beyond = stuck.into_iter().skip_while(|(bytes, _)| {
+        total += bytes;
+        total <= limit / 4
+    });
+    beyond.map(|(_, client)| client).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,6 +134,13 @@ mod tests {
     fn a_small_client_does_not_pay_for_calls_that_are_being_executed() {
         let executing = Holding { awaits_client: false, ..moving(100) };
         assert_eq!(victims(100, &[vec![executing], vec![moving(20)]]), []);
+    }
+
+    #[test]
+    fn only_the_largest_remains_of_ended_calls_cost_their_connections() {
+        let stuck = |bytes| vec![Holding { stalls: MAX_STALLS, has_ended: true, ..moving(bytes) }];
+        assert_eq!(blocked(100, &[stuck(25), vec![moving(70)]]), []);
+        assert_eq!(blocked(100, &[stuck(10), stuck(20), stuck(5), vec![moving(60)]]), [1]);
     }
 
     #[test]
