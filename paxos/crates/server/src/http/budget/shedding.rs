@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn only_the_largest_remains_of_ended_calls_cost_their_connections() {
         let stuck = |bytes| vec![Holding { stalls: MAX_STALLS, has_ended: true, ..moving(bytes) }];
-        assert_eq!(blocked(100, &[stuck(25), vec![moving(70)]]), []);
+        assert_eq!(blocked(100, &[stuck(25), vec![moving(70)]]), [0_usize; 0]);
         assert_eq!(blocked(100, &[stuck(10), stuck(20), stuck(5), vec![moving(60)]]), [1]);
     }
 
