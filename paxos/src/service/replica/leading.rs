@@ -26,6 +26,7 @@ use crate::{
     alarm::AlarmKind,
     core::Append,
     error::{ProposeError, ReadError},
+    node::Group,
     planted::{self, Bug},
     service::machine::{
         format::{Query, Timer, Uptime, stamp},
@@ -74,6 +75,16 @@ async fn alarm_without_leader(gate: &Gate) {
             if gate.is_active(1) && term.read(Slot::ZERO, FAILURE_DELAY).await.is_ok() {
                 term.fail_if_due("this node knows no leader");
             }
+        }
+    }
+}
+
+/// Outlasts a slow command, whose reply would otherwise never be judged.
+async fn await_applied(group: &Group, slot: Slot) -> Result<(), Obstacle> {
+    loop {
+        match group.query_urgently(slot, Query::Timer.encode(), MAX_WAIT).await {
+            Err(ReadError::Expired | ReadError::ReadersBusy) => sleep(RETRY_DELAY).await,
+            result => return Ok(result.map(drop)?),
         }
     }
 }
@@ -176,7 +187,7 @@ impl Term {
         self.read_interval = READ_INTERVAL;
         // A stall may have followed the command that has set the timer.
         self.clock_ms.get_or_insert_with(|| self.gate.published.state().time_ms);
-        if !self.wait_until(timer.at_ms).await? {
+        if !self.wait_until(&timer).await? {
             return Ok(());
         }
         if let Err(obstacle) = self.check_version(&timer) {
@@ -232,14 +243,17 @@ impl Term {
         self.last_commit.map_or(Duration::ZERO, |(_, took)| took.min(MAX_WAIT))
     }
 
-    /// Returns false if a command is applied or an outage is noticed before `at_ms`.
-    async fn wait_until(&mut self, at_ms: u64) -> Result<bool, Obstacle> {
+    /// Returns false if a command is applied or an outage is noticed before the timer is due.
+    async fn wait_until(&mut self, timer: &Timer) -> Result<bool, Obstacle> {
+        let is_postponed = self.streak.as_mut().is_some_and(|streak| streak.is_postponed(timer));
         loop {
-            let left = Duration::from_millis(at_ms.saturating_sub(self.clock()?));
+            let left = Duration::from_millis(timer.at_ms.saturating_sub(self.clock()?));
             if self.outage.is_some() || left.is_zero() {
                 return Ok(self.outage.is_none());
             }
-            self.end_streak();
+            if !is_postponed {
+                self.end_streak();
+            }
             if timeout(left.min(CLOCK_INTERVAL), self.applied()).await.is_ok() {
                 return Ok(false);
             }
@@ -251,6 +265,7 @@ impl Term {
         let (now_ms, record) = outages::record(&self.gate, uptime).ok_or_else(Obstacle::unknown_time)?;
         self.clock_ms = Some(now_ms);
         self.outage = None;
+        self.streak.iter_mut().for_each(Streak::note_outage);
         self.commit(record).await.inspect_err(|_| self.outage = Some(uptime))
     }
 
@@ -319,8 +334,7 @@ impl Term {
             return Err(missed());
         }
         self.hold = (self.hold / 4).max(MIN_HOLD);
-        let applied = group.query_urgently(after.next(), Query::Timer.encode(), MAX_WAIT);
-        self.await_commit(async { Ok(applied.await.map(drop)?) }).await?;
+        self.await_commit(await_applied(&group, after.next())).await?;
         let observation = lock(&expected.observation).take();
         // Otherwise the substitute has taken the slot, or the command was skipped.
         let Some(observation) = observation else { return Ok(()) };

@@ -6,9 +6,12 @@
 //! - the state had the same digest before and after it, which is only sampled, or
 //! - the timer has had the same time and command for [`MAX_REPEATS`] runs.
 //!
+//! A slow command is itself an outage, which postpones a timer that counts from `downtime` or `available_since`. After a refusal,
+//! that is still the same timer.
+//!
 //! Only futile runs are followed by a pause, or raise an alarm.
 
-use std::{format, string::String, time::Duration};
+use std::{format, mem, string::String, time::Duration};
 
 use tokio::time::Instant;
 
@@ -55,11 +58,16 @@ pub(super) struct Verdict {
     pub(super) alarm: Option<String>,
 }
 
-/// The runs since the timer was last seen not to be due.
+/// The runs since the timer was last seen to be neither due nor [postponed](Self::is_postponed).
 pub(super) struct Streak {
     /// How long it may have lasted under earlier leaders.
     inherited: Duration,
     last: Option<Timer>,
+    was_refused: bool,
+    /// Whether an outage was recorded after the timer had last been read.
+    is_after_outage: bool,
+    /// The timer to which outages have moved the last one, after its command was refused.
+    postponed: Option<Timer>,
     repeats: u32,
     /// The repeats with exactly the same time. A long backlog may be due `now`.
     exact_repeats: u32,
@@ -83,6 +91,9 @@ impl Streak {
         Self {
             inherited,
             last: None,
+            was_refused: false,
+            is_after_outage: false,
+            postponed: None,
             repeats: 0,
             exact_repeats: 0,
             compared_at: now,
@@ -90,6 +101,21 @@ impl Streak {
             is_inert: false,
             failure: None,
         }
+    }
+
+    pub(super) const fn note_outage(&mut self) {
+        self.is_after_outage = true;
+    }
+
+    /// Takes each reading of the timer. Returns whether it is the refused one, which only outages have moved.
+    pub(super) fn is_postponed(&mut self, timer: &Timer) -> bool {
+        if mem::take(&mut self.is_after_outage)
+            && self.was_refused
+            && self.last.as_ref().is_some_and(|last| last.command == timer.command)
+        {
+            self.postponed = Some(timer.clone());
+        }
+        self.postponed.as_ref() == Some(timer)
     }
 
     /// Whether the digests before and after the next run should be compared.
@@ -106,7 +132,9 @@ impl Streak {
     pub(super) fn judge(&mut self, run: Run, now: Instant) -> Verdict {
         let is_same = self.last.as_ref() == Some(&run.timer);
         self.exact_repeats = if is_same { self.exact_repeats.saturating_add(1) } else { 1 };
-        let is_repeat = self.last.replace(run.timer.clone()).is_some_and(|last| run.repeats(&last));
+        let earlier = [self.last.replace(run.timer.clone()), self.postponed.take()];
+        let is_repeat = earlier.iter().flatten().any(|earlier| run.repeats(earlier));
+        self.was_refused = run.refusal.is_some();
         self.repeats = if is_repeat { self.repeats.saturating_add(1) } else { 1 };
         self.uncompared_runs = self.uncompared_runs.saturating_add(1);
         if let Some(has_effect) = run.has_effect {
