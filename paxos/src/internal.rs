@@ -57,7 +57,7 @@ pub mod service {
 
 #[cfg(feature = "runtime")]
 pub mod stored {
-    pub use crate::typed::stored::{Hashes, decode, encode, hashes};
+    pub use crate::typed::stored::{Hashes, decode, encode, hashes, size};
 }
 
 #[cfg(feature = "runtime")]

@@ -15,7 +15,7 @@ pub enum Error<R> {
     /// The service rejected the command.
     #[error("{0}")]
     Rejected(R),
-    /// A key, a value or the transaction exceeds its limit, or a value cannot be serialized.
+    /// A key, a value, or what the command reads or changes exceeds its limit, or a value cannot be serialized.
     #[error("{0}")]
     Refused(String),
 }

@@ -6,6 +6,7 @@ use paxos::Slot;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
+    allowance::Reader,
     fault::{Error, Fault, Kind},
     key::Key,
     store::Store,
@@ -34,7 +35,8 @@ impl<'a> Import<'a> {
     ) -> Result<(), Fault> {
         self.result = self.result.clone().and_then(|()| {
             let mut transaction = Transaction::begin(self.store)?;
-            let outcome: Result<_, Error<String>> = transaction.run(|it| Ok(it.put(table, key, value)?))?;
+            let outcome: Result<_, Error<String>> =
+                transaction.run(Reader::Unlimited, |it| Ok(it.put(table, key, value)?))?;
             transaction.commit(self.store, Slot::ZERO);
             outcome.map_err(|error| Kind::Refused.because(error.to_string()))
         });

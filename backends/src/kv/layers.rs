@@ -1,6 +1,11 @@
 //! Sorted changes that lie on top of each other, and scans through them.
 
-use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io, mem,
+    ops::Range,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
@@ -68,13 +73,13 @@ pub(super) struct Cursor<'a> {
     sources: Vec<&'a dyn Source>,
     unread: Range<Vec<u8>>,
     page_keys: usize,
-    /// The keys that were read from either end, and not returned yet.
-    read: Layer,
+    /// The entries that were read from the lower and the upper end, and not returned yet. The outermost come first.
+    read: [VecDeque<(Bytes, Bytes)>; 2],
 }
 
 impl<'a> Cursor<'a> {
     pub(super) const fn new(sources: Vec<&'a dyn Source>, keys: Range<Vec<u8>>) -> Self {
-        Self { sources, unread: keys, page_keys: FIRST_PAGE_KEYS, read: Layer::new() }
+        Self { sources, unread: keys, page_keys: FIRST_PAGE_KEYS, read: [VecDeque::new(), VecDeque::new()] }
     }
 
     /// [`EngineView::scan`](super::EngineView::scan) for an engine that consists of `sources`.
@@ -89,25 +94,17 @@ impl<'a> Cursor<'a> {
     }
 
     pub(super) fn next(&mut self, is_reverse: bool) -> io::Result<Option<(Bytes, Bytes)>> {
-        loop {
-            let outermost = if is_reverse { self.read.last_entry() } else { self.read.first_entry() };
-            let is_next = |key: &Bytes| self.unread.is_empty() || (**key >= *self.unread.start) == is_reverse;
-            match outermost
-                .filter(|entry| is_next(entry.key()))
-                .map(std::collections::btree_map::OccupiedEntry::remove_entry)
-            {
-                Some((key, Some(value))) => return Ok(Some((key, value))),
-                Some((_, None)) => {}
-                None if self.unread.is_empty() => return Ok(None),
-                None => self.read_page(is_reverse)?,
-            }
+        let near = usize::from(is_reverse);
+        while self.read[near].is_empty() && !self.unread.is_empty() {
+            self.read_page(is_reverse)?;
         }
+        Ok(self.read[near].pop_front().or_else(|| self.read[1 - near].pop_back()))
     }
 
     /// The page ends where the first source has filled it.
     fn read_page(&mut self, is_reverse: bool) -> io::Result<()> {
         let mut covered = self.unread.clone();
-        let mut page = Layer::new();
+        let mut page = Vec::new();
         for source in &self.sources {
             let mut keys = 0;
             let mut bytes = 0;
@@ -118,7 +115,7 @@ impl<'a> Cursor<'a> {
                     keys += 1;
                     bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
                     last = (keys >= self.page_keys || bytes >= MAX_PAGE_BYTES).then(|| key.to_vec());
-                    page.insert(key, value);
+                    page.push((key, value));
                     last.is_none()
                 },
             )?;
@@ -128,8 +125,18 @@ impl<'a> Cursor<'a> {
                 None => {}
             }
         }
-        page.retain(|key, _| (&*covered.start..&*covered.end).contains(&&**key));
-        self.read.append(&mut page);
+        // The sort is stable, so the newest change of a key comes last.
+        page.sort_by(|(one, _), (other, _)| if is_reverse { other.cmp(one) } else { one.cmp(other) });
+        page.truncate(page.partition_point(|(key, _)| (&*covered.start..&*covered.end).contains(&&**key)));
+        page.dedup_by(|newer, older| {
+            let is_same = newer.0 == older.0;
+            if is_same {
+                mem::swap(newer, older);
+            }
+            is_same
+        });
+        self.read[usize::from(is_reverse)]
+            .extend(page.into_iter().filter_map(|(key, value)| Some((key, value?))));
         if is_reverse {
             self.unread.end = covered.start;
         } else {

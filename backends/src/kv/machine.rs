@@ -4,6 +4,7 @@ use std::{
     fmt,
     io::{self, Read, Write},
     marker::PhantomData,
+    mem,
     sync::{Arc, Mutex, Weak},
     thread,
     time::{Duration, SystemTime},
@@ -22,9 +23,10 @@ use paxos::{
 };
 
 use super::{
+    allowance::{Allowance, Reader},
     contents::Entries,
     engine::EnginePlugin,
-    fault::{Fault, Kind},
+    fault::{Error, Fault, Kind},
     generations::Generations,
     layers::Layer,
     lock::lock,
@@ -92,6 +94,20 @@ impl<S: KvService> Executor for KvMachine<S> {
         Timer::of(self)
     }
 
+    fn can_limit_reads(&self) -> bool {
+        true
+    }
+
+    fn restored(&mut self) -> Result<(), MachineError> {
+        let applied = self.applied();
+        let mut transaction = Transaction::begin(&self.store)?;
+        let outcome: Result<_, Error<String>> =
+            transaction.run(Reader::Unlimited, |it| Ok(S::restored(it)?))?;
+        outcome.map_err(|error| MachineError::new(error.to_string()))?;
+        transaction.commit(&mut self.store, applied);
+        Ok(())
+    }
+
     fn kept_reply(&self, call: &Call<'_>) -> Option<Bytes> {
         let key = record::reply_key(call.logged.slot, call.logged.id);
         let stored = View::of(&self.store.shared).ok()?.read(&key).ok()??;
@@ -154,8 +170,11 @@ impl<S: KvService> KvMachine<S> {
             let mut failure = None;
             // Only the simulator sends the timer entries of release 0.2.4.
             let timer = |it: &mut Transaction| Ok(S::timer(it)?);
+            let reader = if call.limits_reads() { Reader::Command } else { Reader::Unlimited };
             let execute = |it: &mut Transaction, command| {
-                Ok(it.run(|it| S::apply(it, command)).inspect_err(|fault| failure = Some(fault.clone()))?)
+                Ok(it
+                    .run(reader, |it| S::apply(it, command))
+                    .inspect_err(|fault| failure = Some(fault.clone()))?)
             };
             let dispatcher = Dispatcher::<Self>::new();
             if let Err(error) = execute_call(&dispatcher, &mut transaction, call, replies, timer, execute) {
@@ -326,14 +345,22 @@ impl<S: KvService> ParallelReader for Reading<S, Arc<Shared>> {
 
 impl<S: KvService> ReadView for Reading<S, View> {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
-        answer::<S>(&mut self.0, &query)
+        answer::<S>(&mut self.0, Allowance::of(Reader::Query), &query).0
     }
 
     fn query_if_short(&mut self, query: Bytes) -> Option<Result<Bytes, QueryError>> {
-        self.0.if_short(|view| answer::<S>(view, &query))
+        let (answer, allowance) = answer::<S>(&mut self.0, Allowance::of_short_query(), &query);
+        (answer.is_ok() || !allowance.is_long()).then_some(answer)
     }
 }
 
-fn answer<S: KvService>(view: &mut View, query: &Bytes) -> Result<Bytes, QueryError> {
-    Ok(Dispatcher::<KvMachine<S>>::query(query, |query| view.run(|view| S::query(view, query)))?)
+/// Also returns what is left of the allowance. It is held until the answer is encoded, which takes as much memory again.
+fn answer<S: KvService>(
+    view: &mut View,
+    allowance: Allowance,
+    query: &Bytes,
+) -> (Result<Bytes, QueryError>, Allowance) {
+    view.allowance = allowance;
+    let answer = Dispatcher::<KvMachine<S>>::query(query, |query| view.run(|view| S::query(view, query)));
+    (answer.map_err(QueryError::from), mem::take(&mut view.allowance))
 }

@@ -5,6 +5,7 @@
 //!
 //! Commands change a buffer in memory, which a thread commits to the engine in large batches. The log makes the rest durable.
 
+mod allowance;
 mod base;
 #[cfg(feature = "testing")]
 mod conformance;

@@ -62,6 +62,14 @@ pub trait KvService: 'static {
         None
     }
 
+    /// Adjusts a state that was restored from a backup or an archive, for example by raising the counters that clients have seen
+    /// since. It runs once, on one node, before the new cluster serves, so it need not be deterministic.
+    /// [`now`](paxos::service::now) is that node's clock, or the time of the backup if that is later. Keep it short.
+    fn restored(transaction: &mut Transaction) -> Result<(), Fault> {
+        let _ = transaction;
+        Ok(())
+    }
+
     /// Reads an unreplicated database of any kind, for `serve --import PATH`. It runs once, on one node.
     fn import(source: &Path, into: &mut Import<'_>) -> Result<(), Box<dyn std::error::Error>> {
         let _ = (source, into);

@@ -14,6 +14,7 @@ use paxos::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
+    allowance::{Allowance, Reader},
     fault::{Error, Fault, Kind, guarded},
     key::{AsKey, Key},
     layers::successor,
@@ -132,11 +133,14 @@ impl Transaction {
     /// Runs a command, and keeps its changes if it succeeds. The outer error is a fault of this replica.
     pub(super) fn run<T, R>(
         &mut self,
+        reader: Reader,
         command: impl FnOnce(&mut Self) -> Result<T, Error<R>>,
     ) -> Result<Result<T, Error<R>>, Fault> {
         let sums = self.sums;
         self.bytes = 0;
+        self.view.allowance = Allowance::of(reader);
         let result = catch_unwind(AssertUnwindSafe(|| command(self)));
+        self.view.allowance = Allowance::default();
         let outcome = match self.view.verdict(result) {
             Err(fault) if fault.kind == Kind::Refused => Err(fault.into()),
             verdict => verdict?,

@@ -1,7 +1,7 @@
 //! Typed reads.
 
 use std::{
-    cell::{Cell, OnceCell, RefCell},
+    cell::{OnceCell, RefCell},
     fmt,
     marker::PhantomData,
     ops::{self, Bound, RangeBounds},
@@ -10,10 +10,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{QueryError, internal::stored};
+use paxos::internal::stored;
 use serde::de::DeserializeOwned;
 
 use super::{
+    allowance::Allowance,
     base::Base,
     fault::{Fault, Kind, guarded},
     key::{AsKey, Key, StartsWith},
@@ -23,10 +24,6 @@ use super::{
 };
 
 const MAX_KEY_BYTES: usize = 16 << 10;
-/// The cost of a read, in addition to its bytes.
-const ROW_COST: usize = 1 << 10;
-/// A short query reads up to a thousand small rows, or a megabyte.
-const SHORT_COST: usize = 1 << 20;
 
 /// A named, ordered map from `K` to `V`. Declare it as a constant; it needs no creation.
 ///
@@ -86,11 +83,11 @@ impl<K, V> Table<K, V> {
         ))
     }
 
-    fn value(self, key: &[u8], record: &[u8]) -> Result<V, Fault>
+    fn value(self, cbor: &[u8]) -> Result<V, Fault>
     where
         V: DeserializeOwned,
     {
-        stored::decode(record::parse(key, record)?.1).map_err(|why| self.undecodable(&why))
+        stored::decode(cbor).map_err(|why| self.undecodable(&why))
     }
 }
 
@@ -103,8 +100,7 @@ pub struct View {
     pub(super) pending: [Layer; 2],
     /// The last row that was found in `base`, because a write reads the row that it replaces.
     last_found: RefCell<(Vec<u8>, Bytes)>,
-    /// What a short query may still cost.
-    budget: Cell<Option<usize>>,
+    pub(super) allowance: Allowance,
     fault: OnceCell<Fault>,
 }
 
@@ -117,7 +113,7 @@ impl View {
             buffered,
             pending: Default::default(),
             last_found: RefCell::default(),
-            budget: Cell::new(None),
+            allowance: Allowance::default(),
             fault: OnceCell::new(),
         })
     }
@@ -136,8 +132,11 @@ impl View {
         self.recorded(|| {
             let key = table.locate(key)?;
             let record = self.read(&key)?;
-            self.charge(record.as_ref().map_or(0, Bytes::len))?;
-            record.map(|record| table.value(&key, &record)).transpose()
+            let cbor =
+                record.as_ref().map(|record| record::parse(&key, record)).transpose()?.map(|row| row.1);
+            self.allowance
+                .charge(cbor.map_or(0, <[u8]>::len), || key.len() + cbor.map_or(0, stored::size))?;
+            cbor.map(|cbor| table.value(cbor)).transpose()
         })
     }
 
@@ -153,6 +152,12 @@ impl View {
         prefix: &P,
     ) -> Range<'_, K, V> {
         self.iterate(table, || table.locate::<P>(prefix).map(starting_with))
+    }
+
+    /// Runs `scan`, which keeps little of what it reads, like a count or a sum. In a query, those reads do not count against the
+    /// limit of 128 MiB. In a command they do, because all other commands wait for it.
+    pub fn streaming<T>(&self, scan: impl FnOnce() -> T) -> T {
+        self.allowance.exempt(scan)
     }
 
     fn iterate<K, V>(
@@ -186,26 +191,6 @@ impl View {
             [&*self.base as &dyn Source].into_iter().chain(self.buffered.sources()).chain(pending).collect(),
             keys,
         )
-    }
-
-    /// Runs `query`, and returns `None` if it has cost more than a short one.
-    pub(super) fn if_short<T>(
-        &mut self,
-        query: impl FnOnce(&mut Self) -> Result<T, QueryError>,
-    ) -> Option<Result<T, QueryError>> {
-        self.budget.set(Some(SHORT_COST));
-        let answer = query(self);
-        (self.budget.take() != Some(0) || answer.is_ok()).then_some(answer)
-    }
-
-    /// The read that exhausts the budget still succeeds.
-    fn charge(&self, bytes: usize) -> Result<(), Fault> {
-        match self.budget.get() {
-            None => {}
-            Some(0) => return Err(Kind::Revoked.because("the query is long, and will run again")),
-            Some(left) => self.budget.set(Some(left.saturating_sub(ROW_COST + bytes))),
-        }
-        Ok(())
     }
 
     /// Runs `access`, unless an earlier one has failed.
@@ -258,13 +243,15 @@ impl<'a, K: Key, V> Range<'a, K, V> {
     fn step<T>(
         &mut self,
         is_reverse: bool,
-        decode: impl Fn(Table<K, V>, &[u8], &[u8]) -> Result<T, Fault>,
+        size: impl Fn(&[u8]) -> usize,
+        decode: impl Fn(Table<K, V>, &[u8]) -> Result<T, Fault>,
     ) -> Option<Result<(K, T), Fault>> {
         let cursor = self.cursor.as_mut()?;
         let entry = self.view.recorded(|| {
             let Some((key, record)) = guarded(|| cursor.next(is_reverse))? else { return Ok(None) };
-            self.view.charge(record.len())?;
-            let value = decode(self.table, &key, &record)?;
+            let (_, cbor) = record::parse(&key, &record)?;
+            self.view.allowance.charge(cbor.len(), || key.len() + size(cbor))?;
+            let value = decode(self.table, cbor)?;
             let mut rest = key.get(self.table.name.len() + 1..).unwrap_or_default();
             let key = K::decode(&mut rest)
                 .filter(|_| rest.is_empty())
@@ -280,23 +267,23 @@ impl<K: Key, V: DeserializeOwned> Iterator for Range<'_, K, V> {
     type Item = Result<(K, V), Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.step(false, Table::value)
+        self.step(false, stored::size, Table::value)
     }
 
     fn last(mut self) -> Option<Self::Item> {
-        self.step(true, Table::value)
+        self.step(true, stored::size, Table::value)
     }
 }
 
 impl<K: Key, V: DeserializeOwned> DoubleEndedIterator for Range<'_, K, V> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.step(true, Table::value)
+        self.step(true, stored::size, Table::value)
     }
 }
 
 impl<K: Key, V> Keys<'_, K, V> {
     fn step(&mut self, is_reverse: bool) -> Option<Result<K, Fault>> {
-        let entry = self.0.step(is_reverse, |_, key, record| record::parse(key, record).map(drop))?;
+        let entry = self.0.step(is_reverse, |_| 0, |_, _| Ok(()))?;
         Some(entry.map(|(key, ())| key))
     }
 }

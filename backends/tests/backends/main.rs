@@ -7,6 +7,7 @@ mod disk_full;
 mod faulty;
 mod growth;
 mod key_value;
+mod key_value_limits;
 #[cfg(target_os = "linux")]
 mod leveldb_state;
 mod machine_crashes;

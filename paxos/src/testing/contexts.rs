@@ -31,6 +31,7 @@ impl QueryClock for Slot {
             since_ms,
             downtime_ms: 0,
             version: u32::MAX,
+            limits_reads: true,
         }
     }
 }

@@ -31,6 +31,12 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Whether the group limits what this command reads; see
+    /// [`Executor::can_limit_reads`](crate::internal::service::Executor::can_limit_reads).
+    pub fn limits_reads(&self) -> bool {
+        self.stamp.is_some_and(|stamp| stamp.limits_reads)
+    }
+
     /// The logged command with only the service's own bytes.
     pub fn to_command(&self) -> ApplyCommand {
         ApplyCommand { payload: self.logged.payload.slice_ref(self.payload), ..*self.logged }

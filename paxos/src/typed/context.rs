@@ -46,6 +46,7 @@ pub(crate) struct Stamp {
     pub(crate) since_ms: u64,
     pub(crate) downtime_ms: u64,
     pub(crate) version: u32,
+    pub(crate) limits_reads: bool,
 }
 
 impl Stamp {

@@ -28,3 +28,8 @@ pub fn decode<V: DeserializeOwned>(bytes: &[u8]) -> Result<V, String> {
 pub fn hashes(bytes: &[u8]) -> Hashes {
     codec::hashes::<true>(bytes)
 }
+
+/// About the length of what [`encode`] has written, without such fields.
+pub fn size(bytes: &[u8]) -> usize {
+    codec::size(bytes)
+}

@@ -36,6 +36,17 @@ pub trait Executor: StateMachine + Any {
     /// The replies of these commands are no longer retained, so a database should delete them.
     fn release_replies(&mut self, _: &[(Slot, ProposalId)]) {}
 
+    /// Whether it refuses a call that [reads too much](Call::limits_reads). That changes what a command does, so it begins with the
+    /// first new version of the service that no node of release 0.2.6 takes part in.
+    fn can_limit_reads(&self) -> bool {
+        false
+    }
+
+    /// Called once, on a state from a backup that is about to bootstrap a new group.
+    fn restored(&mut self) -> Result<(), MachineError> {
+        Ok(())
+    }
+
     /// [`StateMachine::may_be_slow`] for a command as the log has it, which most executors need not parse.
     fn entry_may_be_slow(&self, _: &[u8]) -> bool {
         false

@@ -7,6 +7,7 @@
 //!         | the opening or closing of a session
 //! raise   = 0x83 0xF1 0x1A version u32 0x1B time u64
 //!         | 0x83 0xEE 0x1A version u32 0x1B time u64     a correction: it also postpones the expiry of idempotency keys
+//!         | 0x83 0xEA 0x1A version u32 0x1B time u64     it also limits what the later commands read
 //! uptime  = is_exact u8, 0x1B uptime u64                 ignored before 0.2.5
 //! stamp   = 0x84 0xF2 0x1B time u64 0x1B seed u64
 //! payload = a command of the service, in CBOR
@@ -32,6 +33,7 @@
 //! | `\x82\xf3` | a command that is executed if it is due | `paxos/src/typed/service.rs` |
 //! | `\x83\xf1\x1a` | a raise | `paxos/src/service/machine/format.rs` |
 //! | `\x83\xee\x1a` | a correction | `paxos/src/service/machine/format.rs` |
+//! | `\x83\xea\x1a` | a raise that limits reads | `paxos/src/service/machine/format.rs` |
 //! | `\x84\xf2` | a stamp | `paxos/src/service/machine/format.rs` |
 //! | `\x85\xef\x1b` | an idempotency key | `paxos/src/service/machine/idempotency/key.rs` |
 //! | `\x86\xed\x1b` | a command of a pipeline | `paxos/src/service/machine/pipelines/wire.rs` |
@@ -67,6 +69,7 @@ const STAMP: &[u8] = b"\x84\xf2";
 pub(crate) const STAMP_BYTES: usize = 20;
 const RAISE: &[u8] = b"\x83\xf1\x1a";
 const CORRECTION: &[u8] = b"\x83\xee\x1a";
+const LIMITING_RAISE: &[u8] = b"\x83\xea\x1a";
 /// Precedes a `u64` in CBOR.
 const WORD: u8 = 0x1b;
 const FEED: &[u8] = b"\xffF";
@@ -85,6 +88,7 @@ pub(crate) enum Entry<'a> {
         uptime: Uptime,
         /// Whether the time has stepped to the date, so that less may have passed.
         is_correction: bool,
+        limits_reads: bool,
     },
     /// Opens or closes a session, unless it is malformed.
     Other,
@@ -138,11 +142,19 @@ impl<'a> Entry<'a> {
         let Some(body) = entry.strip_prefix(&[BARE]) else { return Self::Other };
         let raise = || {
             let is_correction = body.starts_with(CORRECTION);
-            let (version, rest) =
-                body.strip_prefix(if is_correction { CORRECTION } else { RAISE })?.split_first_chunk()?;
+            let limits_reads = body.starts_with(LIMITING_RAISE);
+            let rest =
+                [RAISE, CORRECTION, LIMITING_RAISE].iter().find_map(|prefix| body.strip_prefix(*prefix))?;
+            let (version, rest) = rest.split_first_chunk()?;
             let (time_ms, rest) = word(rest)?;
             let uptime = Uptime::parse(rest).unwrap_or(Uptime::UNKNOWN);
-            Some(Self::Raise { version: u32::from_be_bytes(*version), time_ms, uptime, is_correction })
+            Some(Self::Raise {
+                version: u32::from_be_bytes(*version),
+                time_ms,
+                uptime,
+                is_correction,
+                limits_reads,
+            })
         };
         raise().unwrap_or_else(|| Self::Bare(Body::parse(body)))
     }
@@ -277,6 +289,10 @@ pub(crate) fn raise_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
 
 pub(crate) fn correction_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
     [&[BARE], CORRECTION, &raise_after(uptime, version, time_ms)[1 + RAISE.len()..]].concat().into()
+}
+
+pub(crate) fn limiting_raise_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
+    [&[BARE], LIMITING_RAISE, &raise_after(uptime, version, time_ms)[1 + RAISE.len()..]].concat().into()
 }
 
 /// The service's own command within a log command, if it has one.

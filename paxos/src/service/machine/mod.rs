@@ -159,6 +159,19 @@ impl<S: Service> Machine<S> {
         self.state.version = version;
     }
 
+    pub(super) fn can_limit_reads(&self) -> bool {
+        self.executor.can_limit_reads()
+    }
+
+    /// Before this state bootstraps a group at `clock_ms`. Only one from a backup has a version: an imported one has none yet.
+    pub(super) fn prepare_bootstrap(&mut self, clock_ms: u64) -> Result<(), MachineError> {
+        if self.state.version == 0 {
+            return Ok(());
+        }
+        context::with_stamp(Some(self.state.stamp(clock_ms)), || self.executor.restored())
+            .map_err(|error| error.context("cannot adjust the restored state"))
+    }
+
     /// Gives each command its context, and selects those that are executed.
     fn admit<'a>(&mut self, Chosen { upto, commands }: Chosen<'a>) -> Result<Run<'a>, MachineError> {
         let skipped = scope::skipped();

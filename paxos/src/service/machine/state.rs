@@ -4,6 +4,7 @@
 //! prefix = ""                                                         at version 0
 //!        | "PSVC" version u32, time u64                               little-endian; written before 0.2.4
 //!        | "PSVF" version u32, time u64, length u64, `Extension` in CBOR
+//!        | "PSVL", and the same                                       once reads are limited; 0.2.6 rejects it
 //! ```
 //!
 //! All of it follows from the log alone, because a database that is ahead of its checkpoint executes nothing in a replay.
@@ -32,6 +33,7 @@ use crate::{
 
 const MAGIC: [u8; 4] = *b"PSVC";
 const EXTENDED_MAGIC: [u8; 4] = *b"PSVF";
+const LIMITED_MAGIC: [u8; 4] = *b"PSVL";
 /// The end of the year 9999, which every platform's `SystemTime` can hold.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 
@@ -41,6 +43,8 @@ pub(crate) struct State {
     pub(crate) version: u32,
     /// The time of the latest command.
     pub(crate) time_ms: u64,
+    /// See [`Executor::can_limit_reads`](super::executor::Executor::can_limit_reads).
+    limits_reads: bool,
     continuity: Continuity,
 }
 
@@ -97,8 +101,9 @@ impl State {
         let mut outage = (command.ballot != self.continuity.serving).then_some(Uptime::UNKNOWN);
         let before = *self;
         let (time_ms, seed) = match (entry, stamp) {
-            (&Entry::Raise { version, time_ms, uptime, .. }, _) => {
+            (&Entry::Raise { version, time_ms, uptime, limits_reads, .. }, _) => {
                 self.version = self.version.max(supported(version, own)?);
+                self.limits_reads |= limits_reads;
                 self.continuity.serving = command.ballot;
                 outage = Some(uptime);
                 (time_ms, 0)
@@ -177,7 +182,15 @@ impl State {
     pub(crate) fn stamp(&self, clock_ms: u64) -> Stamp {
         let Continuity { token, since_ms, downtime_ms, .. } = self.continuity;
         let time_ms = self.time_ms.max(clock_ms.min(MAX_TIME_MS));
-        Stamp { time_ms, seed: 0, token, since_ms: since_ms.min(time_ms), downtime_ms, version: self.version }
+        Stamp {
+            time_ms,
+            seed: 0,
+            token,
+            since_ms: since_ms.min(time_ms),
+            downtime_ms,
+            version: self.version,
+            limits_reads: self.limits_reads,
+        }
     }
 
     /// The time of a new version. It overtakes the tokens, so that those of all replicas continue from it.
@@ -194,15 +207,14 @@ impl State {
     }
 
     pub(super) fn write(self, history: Option<Page>, to: &mut dyn Write) -> io::Result<()> {
-        let Self { version: version @ 1.., time_ms, continuity } = self else { return Ok(()) };
+        let Self { version: version @ 1.., time_ms, limits_reads, continuity } = self else { return Ok(()) };
         let Page { start, records, .. } = history.unwrap_or(Page::NONE);
         let mut bytes = Vec::new();
         ciborium::into_writer(&Extension { start, records, continuity }, &mut bytes)
             .map_err(io::Error::other)?;
         let length = (bytes.len() as u64).to_le_bytes();
-        to.write_all(
-            &[&EXTENDED_MAGIC[..], &version.to_le_bytes(), &time_ms.to_le_bytes(), &length].concat(),
-        )?;
+        let magic = if limits_reads { LIMITED_MAGIC } else { EXTENDED_MAGIC };
+        to.write_all(&[&magic[..], &version.to_le_bytes(), &time_ms.to_le_bytes(), &length].concat())?;
         to.write_all(&bytes)
     }
 
@@ -222,14 +234,15 @@ impl State {
         let mut state = Self::default();
         let mut history = None;
         read(&mut magic)?;
-        if ![MAGIC, EXTENDED_MAGIC].contains(&magic) {
+        if ![MAGIC, EXTENDED_MAGIC, LIMITED_MAGIC].contains(&magic) {
             return Ok((state, None, io::Cursor::new(magic.to_vec()).chain(from)));
         }
         read(&mut version)?;
         read(&mut time)?;
         state.version = supported(u32::from_le_bytes(version), own)?;
         state.time_ms = u64::from_le_bytes(time).min(MAX_TIME_MS);
-        if magic == EXTENDED_MAGIC {
+        state.limits_reads = magic == LIMITED_MAGIC;
+        if magic != MAGIC {
             read(&mut length)?;
             let Extension { start, records, continuity } =
                 ciborium::from_reader(BufReader::new((&mut *from).take(u64::from_le_bytes(length))))

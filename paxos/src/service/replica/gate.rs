@@ -13,7 +13,7 @@ use crate::{
     error::ProposeError,
     node::{ClusterClock, Group, Liveness, Moment, PeerHealth},
     service::machine::{
-        format::{Uptime, raise_after},
+        format::{Uptime, limiting_raise_after, raise_after},
         published::Published,
         versions::{self, Versions},
     },
@@ -41,6 +41,7 @@ pub(super) struct Gate {
     pub(super) published: Arc<Published>,
     pub(super) leader: watch::Receiver<Option<Ballot>>,
     pub(super) own_version: u32,
+    pub(super) can_limit_reads: bool,
     pub(super) max_command_bytes: usize,
     pub(super) uses_threads: bool,
     /// The version that an encoded command needs, or why it cannot be decoded.
@@ -62,12 +63,19 @@ impl Gate {
                 && let Some(now_ms) = self.time_ms()
                 && let uptime = Uptime::Exactly(self.uptime_ms(now_ms))
                 && let time_ms = self.published.state().time_of_raise(now_ms)
-                && self.group.propose_urgently(raise_after(uptime, version, time_ms)).await.is_ok()
+                && let raise = if self.may_limit_reads() { limiting_raise_after } else { raise_after }
+                && self.group.propose_urgently(raise(uptime, version, time_ms)).await.is_ok()
             {
                 let group = self.group.id();
                 tracing::info!(%group, version, "raised the service's version: older nodes can no longer join");
             }
         }
+    }
+
+    /// Release 0.2.6, which is the one without pipelines, halts at the raise that limits reads.
+    fn may_limit_reads(&self) -> bool {
+        let is_older = |peer: &PeerHealth| peer.announced.as_deref().is_some_and(versions::lacks_pipelines);
+        self.can_limit_reads && !self.liveness.health().iter().any(is_older)
     }
 
     /// The newest version that all nodes support, including those that have joined a sharded cluster while this one was away.

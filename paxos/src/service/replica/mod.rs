@@ -109,6 +109,10 @@ impl<S: Service> Replica<S> {
         let published = machine.published.clone();
         let sender = Arc::downgrade(&machine.applied);
         let is_on_disk = machine.persistent().is_some();
+        let can_limit_reads = machine.can_limit_reads();
+        if let Origin::Import { .. } = origin {
+            machine.prepare_bootstrap(liveness.wall_clock().as_millis() as u64)?;
+        }
         let group = origin.start(node, group, machine).await?;
         group.catch_up_before_stale_reads();
         if is_on_disk && !planted::is(Bug::ShutdownWithoutCheckpoint) {
@@ -128,6 +132,7 @@ impl<S: Service> Replica<S> {
             published,
             active_version,
             own_version: S::VERSION,
+            can_limit_reads,
             version_of: version_of::<S>,
         };
         let local = spawn_tasks(&gate, sender, applied.clone(), topic_of::<S>);

@@ -87,7 +87,7 @@ fn map<const IS_SPARSE: bool>(from: &mut &[u8], mut left: Option<usize>, levels:
 
 /// Consumes the break that ends a collection without a length.
 #[inline]
-fn has_more(from: &mut &[u8], left: &mut Option<usize>) -> bool {
+pub(super) fn has_more(from: &mut &[u8], left: &mut Option<usize>) -> bool {
     const BREAK: &[u8] = &[0xff];
     match left {
         Some(0) => false,

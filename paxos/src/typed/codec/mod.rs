@@ -23,6 +23,7 @@ mod item;
 mod order;
 mod places;
 mod reader;
+mod size;
 mod slice;
 mod writer;
 
@@ -37,6 +38,7 @@ pub(super) use self::{
     command::{read_command, write_canonical_command, write_command},
     copy::copy,
     hashes::hashes,
+    size::size,
 };
 use self::{digest::Digest, places::Places, reader::Reader, slice::Dialect, writer::Writer};
 use crate::state_machine::Visit;
