@@ -6,6 +6,9 @@ use tonic::{Result, Status};
 
 use crate::pb::{request_op::Op, *};
 
+/// As in etcd.
+const MAX_TXN_OPS: usize = 128;
+
 pub(super) fn failed(error: service::Error) -> Status {
     match error {
         service::Error::Unavailable(_) => Status::unavailable(error.to_string()),
@@ -40,6 +43,9 @@ pub(super) fn check(op: &Op) -> Result<()> {
         Op::Put(put) if put.ignore_value && !put.value.is_empty() => invalid("value is provided"),
         Op::Put(put) if put.ignore_lease && put.lease != 0 => invalid("lease is provided"),
         Op::Range(range) if !knows_order(range) || !knows_target(range) => Err(unsupported("this order")),
+        Op::Txn(txn) if txn.compare.len().max(txn.success.len()).max(txn.failure.len()) > MAX_TXN_OPS => {
+            invalid("too many operations in txn request")
+        }
         Op::Txn(txn) if !txn.compare.iter().all(is_known) => Err(unsupported("this comparison")),
         Op::Txn(txn) => txn.success.iter().chain(&txn.failure).try_for_each(|inner| match &inner.op {
             Some(Op::Txn(_)) | None => Err(unsupported("this operation within a transaction")),

@@ -1,5 +1,7 @@
 //! All methods except `Watch`.
 
+use std::time::Duration;
+
 use futures_util::{StreamExt as _, stream::BoxStream};
 use paxos::{Read, Role};
 use paxos_server::Members;
@@ -42,7 +44,14 @@ fn consistency(op: &Op) -> Option<Read> {
 #[async_trait]
 impl kv_server::Kv for Api {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>> {
-        execute(self, Op::Range(request.into_inner())).await
+        match request.into_inner() {
+            range if range.limit > 0 => {
+                let op = Op::Range(range.clone());
+                check(&op)?;
+                self.page(consistency(&op).unwrap_or(CURRENT), range).await.map(Response::new)
+            }
+            range => execute(self, Op::Range(range)).await,
+        }
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>> {
@@ -78,7 +87,15 @@ impl lease_server::Lease for Api {
     }
 
     async fn lease_revoke(&self, request: Request<LeaseId>) -> Result<Response<HeaderResponse>> {
-        self.call(Command::Revoke(request.get_ref().id)).await.map(Response::new)
+        let id = request.get_ref().id;
+        let response = self.call(Command::Revoke(id)).await?;
+        // The timer deletes the remaining keys of a large lease.
+        while let TimeToLiveResponse { ttl: 0, granted_ttl: 0, .. } =
+            self.query(LOCAL, Query::TimeToLive { id, with_keys: false }).await?
+        {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok(Response::new(response))
     }
 
     async fn lease_keep_alive(

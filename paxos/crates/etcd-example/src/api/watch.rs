@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::{Mutex, mpsc};
-use tonic::{Request, Response, Result, Status, Streaming, async_trait};
+use tonic::{Code, Request, Response, Result, Status, Streaming, async_trait};
 
 use super::errors::{failed, rejected, unsupported};
 use super::node::{Api, CURRENT, LOCAL};
@@ -13,6 +13,8 @@ use crate::store::Query;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_WATCHES_PER_STREAM: usize = 100_000;
+/// How many requests of a stream share one linearizable read.
+const REQUEST_BATCH: usize = 256;
 /// The id of a response that concerns the whole stream.
 const NO_WATCH: i64 = -1;
 
@@ -47,8 +49,14 @@ impl watch_server::Watch for Watches {
 
     async fn watch(&self, requests: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>> {
         let (client, mut responses) = mpsc::channel(16);
-        let mut session =
-            Session { node: self.clone(), client: client.clone(), watches: BTreeMap::new(), next_id: 0 };
+        let mut session = Session {
+            node: self.clone(),
+            client: client.clone(),
+            watches: BTreeMap::new(),
+            next_id: 0,
+            revision: 0,
+            wants_progress: false,
+        };
         tokio::spawn(async move {
             tokio::select! {
                 Err(status) = session.run(requests.into_inner()) => drop(client.send(Err(status)).await),
@@ -63,90 +71,133 @@ impl watch_server::Watch for Watches {
 struct Session {
     node: Watches,
     client: mpsc::Sender<Result<WatchResponse>>,
-    /// The `start_revision` of each is the next one that it needs.
     watches: BTreeMap<i64, WatchCreate>,
     next_id: i64,
+    /// All watches have got their events up to here.
+    revision: i64,
+    wants_progress: bool,
 }
 
 impl Session {
     /// Fails if this node falls behind the cluster. The client then resumes on another.
-    async fn run(&mut self, mut requests: Streaming<WatchRequest>) -> Result<()> {
+    async fn run(&mut self, requests: Streaming<WatchRequest>) -> Result<()> {
+        let mut requests = requests.ready_chunks(REQUEST_BATCH);
         let mut revisions = self.node.api.store.watch(&Query::Revision);
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
-        let mut revision = 0;
-        let mut is_open = true;
-        let mut wants_progress = false;
         loop {
-            let mut is_tick = false;
             tokio::select! {
-                next = revisions.next() => revision = revision.max(next.map_err(failed)?.map_err(rejected)?.0),
-                _ = ticks.tick() => is_tick = true,
-                request = requests.message(), if is_open => match request?.map(|it| it.change) {
-                    Some(Some(Change::Create(watch))) => revision = revision.max(self.create(watch).await?),
-                    Some(Some(Change::Cancel(cancel))) => self.cancel(cancel.watch_id, revision, 0).await?,
-                    Some(Some(Change::Progress(_))) => wants_progress = true,
-                    Some(None) => return Err(unsupported("this request")),
-                    None => is_open = false,
-                },
+                next = revisions.next() => self.advance(next.map_err(failed)?.map_err(rejected)?.0).await?,
+                Some(requests) = requests.next() => self.serve(requests).await?,
+                _ = ticks.tick() => {
+                    for (&id, _) in self.watches.iter().filter(|(_, it)| it.progress_notify && self.has_begun(it)) {
+                        self.send(self.response(id, self.revision)).await?;
+                    }
+                }
             }
-            revision = self.catch_up(revision).await?;
-            // A client resumes after the revision of a notification, so that must be exactly where its watch is.
-            let is_level = |watch: &WatchCreate| watch.start_revision == revision + 1;
-            for (&id, _) in
-                self.watches.iter().filter(|(_, it)| is_tick && it.progress_notify && is_level(it))
-            {
-                self.send(self.response(id, revision)).await?;
-            }
-            if wants_progress && revision > 0 && self.watches.values().all(is_level) {
-                wants_progress = false;
-                self.send(self.response(NO_WATCH, revision)).await?;
+            if self.wants_progress && self.watches.values().all(|watch| self.has_begun(watch)) {
+                self.wants_progress = false;
+                self.send(self.response(NO_WATCH, self.revision)).await?;
             }
         }
     }
 
-    /// Returns the current revision.
-    async fn create(&mut self, mut watch: WatchCreate) -> Result<i64> {
+    /// A client resumes after the revision of a notification, so that must be exactly where its watch is.
+    const fn has_begun(&self, watch: &WatchCreate) -> bool {
+        watch.start_revision <= self.revision + 1
+    }
+
+    async fn serve(&mut self, requests: Vec<Result<WatchRequest>>) -> Result<()> {
+        let HeaderResponse { header } = self.node.api.query(CURRENT, Query::Revision).await?;
+        self.advance(header.unwrap_or_default().revision).await?;
+        for request in requests {
+            match request?.change.ok_or_else(|| unsupported("this request"))? {
+                Change::Create(watch) => self.create(watch).await?,
+                Change::Cancel(cancel) => self.cancel(self.response(cancel.watch_id, self.revision)).await?,
+                Change::Progress(_) => self.wants_progress = true,
+            }
+        }
+        Ok(())
+    }
+
+    async fn create(&mut self, mut watch: WatchCreate) -> Result<()> {
         if watch.fragment || watch.watch_id != 0 || watch.filters().count() < watch.filters.len() {
             return Err(unsupported("the options `fragment` and `watch_id`, or this filter"));
         } else if self.watches.len() >= MAX_WATCHES_PER_STREAM {
             return Err(Status::resource_exhausted("the stream has too many watches"));
         }
-        let HeaderResponse { header } = self.node.api.query(CURRENT, Query::Revision).await?;
-        let revision = header.unwrap_or_default().revision;
-        watch.start_revision = if watch.start_revision > 0 { watch.start_revision } else { revision + 1 };
-        self.watches.insert(self.next_id, watch);
-        self.send(WatchResponse { created: true, ..self.response(self.next_id, revision) }).await?;
+        let id = self.next_id;
+        let from = if watch.start_revision > 0 { watch.start_revision } else { self.revision + 1 };
+        watch.start_revision = from;
+        self.watches.insert(id, watch);
         self.next_id += 1;
-        Ok(revision)
+        self.send(WatchResponse { created: true, ..self.response(id, self.revision) }).await?;
+        self.catch_up(id, from).await
     }
 
-    async fn cancel(&mut self, id: i64, revision: i64, compact_revision: i64) -> Result<()> {
-        self.watches.remove(&id);
-        self.send(WatchResponse { canceled: true, compact_revision, ..self.response(id, revision) }).await
+    async fn cancel(&mut self, response: WatchResponse) -> Result<()> {
+        self.watches.remove(&response.watch_id);
+        self.send(WatchResponse { canceled: true, ..response }).await
     }
 
-    /// Sends all events up to `revision` at least, and returns the revision that it has reached.
-    async fn catch_up(&mut self, mut revision: i64) -> Result<i64> {
-        while let Some(from) =
-            self.watches.values().map(|it| it.start_revision).min().filter(|from| *from <= revision)
-        {
+    async fn advance(&mut self, revision: i64) -> Result<()> {
+        let from = self.revision + 1;
+        self.revision = self.revision.max(revision);
+        self.catch_up(0, from).await
+    }
+
+    /// Sends the events of the revisions `from..=self.revision` to the watches from `first_id` on.
+    async fn catch_up(&mut self, first_id: i64, mut from: i64) -> Result<()> {
+        while from <= self.revision && self.watches.range(first_id..).next().is_some() {
             let page = self.node.page(from).await?;
-            revision = revision.max(page.through);
-            let behind = self.watches.iter().filter(|(_, watch)| watch.start_revision <= page.through);
-            for id in behind.map(|(id, _)| *id).collect::<Vec<_>>() {
-                let Some(watch) = self.watches.get_mut(&id) else { continue };
-                if watch.start_revision < page.from {
-                    self.cancel(id, page.through, page.from).await?;
+            let through = page.through.min(self.revision);
+            let mut ended = Vec::new();
+            for (&id, watch) in self.watches.range(first_id..) {
+                let revisions = from.max(watch.start_revision)..=through;
+                if !revisions.is_empty() && *revisions.start() < page.from {
+                    ended.push(WatchResponse { compact_revision: page.from, ..self.response(id, through) });
                     continue;
                 }
-                let events: Vec<_> = page.events.iter().filter_map(|event| select(watch, event)).collect();
-                watch.start_revision = page.through + 1;
-                if !events.is_empty() {
-                    self.send(WatchResponse { events, ..self.response(id, page.through) }).await?;
+                let selected = page
+                    .events
+                    .iter()
+                    .filter(|it| revisions.contains(&revision_of(it)) && selects(watch, it));
+                match self.deliver(id, watch.prev_kv, selected.collect(), through).await {
+                    Err(status) if status.code() == Code::InvalidArgument => {
+                        ended.push(WatchResponse {
+                            cancel_reason: status.message().into(),
+                            ..self.response(id, through)
+                        });
+                    }
+                    result => result?,
                 }
             }
+            for response in ended {
+                self.cancel(response).await?;
+            }
+            from = from.max(through + 1);
         }
-        Ok(revision)
+        Ok(())
+    }
+
+    /// Previous values are loaded only here, and for one revision at a time. That fails if they exceed the limit of a query.
+    async fn deliver(&self, id: i64, wants_previous: bool, events: Vec<&Event>, through: i64) -> Result<()> {
+        for events in events.chunk_by(|one, next| !wants_previous || revision_of(one) == revision_of(next)) {
+            let mut events: Vec<_> = events.iter().copied().cloned().collect();
+            let mut versions = Vec::new();
+            let mut places = Vec::new();
+            for Event { kv, prev_kv, .. } in &mut events {
+                if let (Some(kv), Some(previous), true) = (kv, prev_kv.take(), wants_previous) {
+                    versions.push((previous.mod_revision, kv.key.clone()));
+                    places.push(prev_kv);
+                }
+            }
+            if !versions.is_empty() {
+                let RangeResponse { kvs, .. } = self.node.api.query(LOCAL, Query::Versions(versions)).await?;
+                places.into_iter().zip(kvs).for_each(|(place, kv)| *place = (kv.version > 0).then_some(kv));
+            }
+            self.send(WatchResponse { events, ..self.response(id, through) }).await?;
+        }
+        Ok(())
     }
 
     fn response(&self, watch_id: i64, revision: i64) -> WatchResponse {
@@ -158,14 +209,15 @@ impl Session {
     }
 }
 
-fn select(watch: &WatchCreate, event: &Event) -> Option<Event> {
-    let kv = event.kv.as_ref()?;
-    let is_within = match *watch.range_end {
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+fn selects(watch: &WatchCreate, event: &Event) -> bool {
+    let is_within = |kv: &KeyValue| match *watch.range_end {
         [] => kv.key == watch.key,
         [0] => kv.key >= watch.key,
         _ => kv.key >= watch.key && kv.key < watch.range_end,
     };
-    let is_wanted =
-        is_within && kv.mod_revision >= watch.start_revision && !watch.filters.contains(&event.r#type);
-    is_wanted.then(|| Event { prev_kv: event.prev_kv.clone().filter(|_| watch.prev_kv), ..event.clone() })
+    event.kv.as_ref().is_some_and(is_within) && !watch.filters.contains(&event.r#type)
 }

@@ -13,6 +13,8 @@ use crate::pb::*;
 const MAX_TTL: i64 = 9_000_000_000;
 /// How many leases one command ends.
 const EXPIRY_BATCH: usize = 100;
+/// What the deletion of a key counts in addition to its length.
+const KEY_BYTES: usize = 200;
 
 fn uptime() -> SystemTime {
     service::now() - service::downtime()
@@ -27,7 +29,7 @@ pub(super) fn grant(tx: &mut Transaction, id: i64, ttl: i64) -> Result<LeaseResp
 
 /// The TTL 0 tells the client that the lease has ended.
 pub(super) fn renew(tx: &mut Transaction, id: i64) -> Result<LeaseResponse> {
-    let Some((ttl, end)) = tx.get(LEASES, &id)? else {
+    let Some((ttl @ 1.., end)) = tx.get(LEASES, &id)? else {
         return Ok(LeaseResponse { header: None, id, ttl: 0 });
     };
     tx.delete(EXPIRIES, &(end, id))?;
@@ -41,13 +43,20 @@ fn schedule(tx: &mut Transaction, id: i64, ttl: i64) -> Result<LeaseResponse> {
     Ok(LeaseResponse { header: None, id, ttl })
 }
 
-pub(super) fn revoke(writer: &mut Writer<'_>, id: i64) -> Result<()> {
+/// Returns the bytes that it has deleted. A lease with more than a batch becomes due again, behind those that are due already.
+pub(super) fn revoke(writer: &mut Writer<'_>, id: i64) -> Result<usize> {
     let (_, end) = writer.tx.get(LEASES, &id)?.ok_or_else(|| reject(Code::NotFound, NO_LEASE))?;
-    for key in attached(writer.tx, id)? {
+    let (keys, bytes) = batch(attached(writer.tx, id), |key| KEY_BYTES + key.len())?;
+    for key in keys {
         writer.delete(&DeleteRangeRequest { key, ..DeleteRangeRequest::default() })?;
     }
     writer.tx.delete(EXPIRIES, &(end, id))?;
-    Ok(writer.tx.delete(LEASES, &id).map(drop)?)
+    if bytes >= batch_bytes() {
+        schedule(writer.tx, id, 0)?;
+    } else {
+        writer.tx.delete(LEASES, &id)?;
+    }
+    Ok(bytes)
 }
 
 pub(super) fn next_expiry(view: &View) -> Result<Option<SystemTime>, Fault> {
@@ -57,7 +66,13 @@ pub(super) fn next_expiry(view: &View) -> Result<Option<SystemTime>, Fault> {
 
 pub(super) fn expire(writer: &mut Writer<'_>) -> Result<()> {
     let due: Vec<_> = writer.tx.range(EXPIRIES, ..=(uptime(), i64::MAX)).keys().take(EXPIRY_BATCH).collect();
-    due.into_iter().try_for_each(|entry| revoke(writer, entry?.1))
+    let mut bytes = 0;
+    for entry in due {
+        if bytes < batch_bytes() {
+            bytes += revoke(writer, entry?.1)?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn time_to_live(view: &View, id: i64, with_keys: bool) -> Result<TimeToLiveResponse, Fault> {
@@ -65,7 +80,7 @@ pub(super) fn time_to_live(view: &View, id: i64, with_keys: bool) -> Result<Time
     if let Some((ttl, end)) = view.get(LEASES, &id)? {
         response.granted_ttl = ttl;
         response.ttl = end.duration_since(uptime()).unwrap_or_default().as_secs().cast_signed();
-        response.keys = if with_keys { attached(view, id)? } else { Vec::new() };
+        response.keys = if with_keys { attached(view, id).collect::<Result<_, _>>()? } else { Vec::new() };
     }
     Ok(response)
 }
@@ -75,6 +90,6 @@ pub(super) fn list(view: &View) -> Result<LeasesResponse, Fault> {
     Ok(LeasesResponse { header: None, leases: leases.collect::<Result<_, Fault>>()? })
 }
 
-fn attached(view: &View, id: i64) -> Result<Vec<Bytes>, Fault> {
-    view.with_prefix(ATTACHED, &id).keys().map(|entry| Ok(entry?.1)).collect()
+fn attached(view: &View, id: i64) -> impl Iterator<Item = Result<Bytes, Fault>> {
+    view.with_prefix(ATTACHED, &id).keys().map(|entry| Ok(entry?.1))
 }

@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use paxos::service;
 use paxos_server::kv::{Error, Fault, Table, View};
 use serde::{Deserialize, Serialize};
 use tonic::Code;
@@ -14,7 +15,7 @@ pub(super) const META: Table<(), Meta> = Table::new("meta");
 pub(super) const HEADS: Table<Bytes, Version> = Table::new("heads");
 /// All versions, by revision and key. Watches read their events from it.
 pub(super) const LOG: Table<(i64, Bytes), Version> = Table::new("log");
-/// The TTL in seconds, and when it ends.
+/// The TTL in seconds, and when it ends. A lease with the TTL 0 has ended, but still has keys.
 pub(super) const LEASES: Table<i64, (i64, SystemTime)> = Table::new("leases");
 pub(super) const EXPIRIES: Table<(SystemTime, i64), ()> = Table::new("expiries");
 /// The keys of each lease.
@@ -22,6 +23,9 @@ pub(super) const ATTACHED: Table<(i64, Bytes), ()> = Table::new("attached");
 
 /// The value and its metadata, and the revision of the key's previous version. A deletion has the `version` 0.
 pub(super) type Version = (Proto<KeyValue>, i64);
+
+/// A key, and the number of keys from there to the end of a range.
+pub type Count = (Bytes, i64);
 
 pub(super) const COMPACTED: &str = "mvcc: required revision has been compacted";
 pub(super) const FUTURE: &str = "mvcc: required revision is a future revision";
@@ -44,6 +48,29 @@ impl Meta {
     pub(super) fn header(&self) -> Header {
         Header { revision: self.revision, ..Header::default() }
     }
+}
+
+/// The bytes of keys and values after which a command leaves the rest of its work to the timer. A timer's command that exceeded
+/// a limit of the library would be refused permanently. Old logs must replay as they did in version 1.
+pub(super) fn batch_bytes() -> usize {
+    if service::version() >= 2 { 4 << 20 } else { usize::MAX }
+}
+
+/// The first `items` up to [`batch_bytes`], and their size.
+pub(super) fn batch<T>(
+    mut items: impl Iterator<Item = Result<T, Fault>>,
+    size: impl Fn(&T) -> usize,
+) -> Result<(Vec<T>, usize), Fault> {
+    let limit = batch_bytes();
+    let mut taken = Vec::new();
+    let mut bytes = 0;
+    while bytes < limit
+        && let Some(item) = items.next().transpose()?
+    {
+        bytes += size(&item);
+        taken.push(item);
+    }
+    Ok((taken, bytes))
 }
 
 /// A gRPC code and a text. etcd's clients recognize an error by its text.

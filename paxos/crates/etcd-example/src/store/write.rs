@@ -11,7 +11,7 @@ use super::{read, tables::*};
 use crate::Proto;
 use crate::pb::{request_op::Op, response_op::Done, *};
 
-/// A compaction removes this many versions with one command, and then lets others run.
+/// A compaction removes at most this many versions with one command, and then lets others run.
 const SWEEP_BATCH: usize = 1_000;
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
 
@@ -53,7 +53,11 @@ impl<'a> Writer<'a> {
             Code::InvalidArgument,
             "key not found",
         )?;
-        require(put.lease == 0 || self.tx.get(LEASES, &put.lease)?.is_some(), Code::NotFound, NO_LEASE)?;
+        require(
+            put.lease == 0 || matches!(self.tx.get(LEASES, &put.lease)?, Some((1.., _))),
+            Code::NotFound,
+            NO_LEASE,
+        )?;
         let needs_old = put.prev_kv || put.ignore_value;
         let previous = if needs_old { read::load(self.tx, old.mod_revision, &put.key)? } else { None };
         let new = KeyValue {
@@ -68,7 +72,8 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn delete(&mut self, delete: &DeleteRangeRequest) -> Result<DeleteRangeResponse> {
-        let kvs = read::live(self.tx, &delete.key, &delete.range_end, self.next)?;
+        let kvs =
+            read::live(self.tx, &delete.key, &delete.range_end, self.next)?.collect::<Result<Vec<_>, _>>()?;
         let prev_kvs = if delete.prev_kv { read::with_values(self.tx, &kvs)? } else { Vec::new() };
         for old in &kvs {
             self.replace(&old.key, old, KeyValue::default())?;
@@ -106,12 +111,13 @@ impl<'a> Writer<'a> {
     /// A version before the compacted revision hides its predecessor permanently. If it is a deletion, it can go too.
     pub(super) fn sweep(&mut self) -> Result<()> {
         let versions = self.tx.range(LOG, self.meta.swept.clone()..(self.meta.compacted, Bytes::new()));
-        let batch = versions.map(|entry| entry.map(|(at, (kv, previous))| (at, kv.0.version == 0, previous)));
-        let batch = batch.take(SWEEP_BATCH).collect::<Result<Vec<_>, _>>()?;
-        self.meta.sweep_at = (batch.len() == SWEEP_BATCH).then(|| service::now() + SWEEP_PAUSE);
-        for ((revision, key), is_deletion, previous) in batch {
+        let (versions, bytes) =
+            batch(versions.take(SWEEP_BATCH), |((_, key), (kv, _))| key.len() + kv.0.value.len())?;
+        let is_full = versions.len() == SWEEP_BATCH || bytes >= batch_bytes();
+        self.meta.sweep_at = is_full.then(|| service::now() + SWEEP_PAUSE);
+        for ((revision, key), (Proto(kv), previous)) in versions {
             self.tx.delete_by(LOG, (previous, &key))?;
-            if is_deletion {
+            if kv.version == 0 {
                 self.tx.delete_by(LOG, (revision, &key))?;
                 if self.tx.get(HEADS, &key)?.is_some_and(|(head, _)| head.0.mod_revision == revision) {
                     self.tx.delete(HEADS, &key)?;
