@@ -5,6 +5,8 @@ use std::{
     sync::{Condvar, Mutex, PoisonError},
 };
 
+use paxos::internal::stored;
+
 use super::{
     fault::{Fault, Kind},
     lock::lock,
@@ -53,9 +55,13 @@ impl Allowance {
         self.short_cost.get() == Some(0)
     }
 
-    /// Counts a read for which the engine has returned `stored` bytes. `bytes` is what the service receives, and must be the same
-    /// on every replica.
-    pub(super) fn charge(&self, stored: usize, bytes: impl FnOnce() -> usize) -> Result<(), Fault> {
+    /// What a value counts. For a command, that must be the same on every replica, which takes a pass over it.
+    pub(super) fn size(&self, cbor: &[u8]) -> usize {
+        if self.reader.get() == Reader::Command { stored::size(cbor) } else { cbor.len() }
+    }
+
+    /// Counts a read for which the engine has returned `stored` bytes, and the service receives `bytes`.
+    pub(super) fn charge(&self, stored: usize, bytes: usize) -> Result<(), Fault> {
         // The read that uses up the cost still succeeds.
         if self.is_long() {
             return Err(too_long());
@@ -66,7 +72,7 @@ impl Allowance {
             Reader::Command => "command",
             Reader::Query => "query",
         };
-        self.bytes.update(|read| read + READ_BYTES + bytes());
+        self.bytes.update(|read| read + READ_BYTES + bytes);
         if self.bytes.get() > MAX_READ_BYTES {
             return Err(
                 Kind::Refused.because(format!("the {what} reads more than {MAX_READ_BYTES} bytes; split it"))

@@ -134,8 +134,8 @@ impl View {
             let record = self.read(&key)?;
             let cbor =
                 record.as_ref().map(|record| record::parse(&key, record)).transpose()?.map(|row| row.1);
-            self.allowance
-                .charge(cbor.map_or(0, <[u8]>::len), || key.len() + cbor.map_or(0, stored::size))?;
+            let size = cbor.map_or(0, |cbor| self.allowance.size(cbor));
+            self.allowance.charge(cbor.map_or(0, <[u8]>::len), key.len() + size)?;
             cbor.map(|cbor| table.value(cbor)).transpose()
         })
     }
@@ -243,14 +243,14 @@ impl<'a, K: Key, V> Range<'a, K, V> {
     fn step<T>(
         &mut self,
         is_reverse: bool,
-        size: impl Fn(&[u8]) -> usize,
+        size: impl Fn(&Allowance, &[u8]) -> usize,
         decode: impl Fn(Table<K, V>, &[u8]) -> Result<T, Fault>,
     ) -> Option<Result<(K, T), Fault>> {
         let cursor = self.cursor.as_mut()?;
         let entry = self.view.recorded(|| {
             let Some((key, record)) = guarded(|| cursor.next(is_reverse))? else { return Ok(None) };
             let (_, cbor) = record::parse(&key, &record)?;
-            self.view.allowance.charge(cbor.len(), || key.len() + size(cbor))?;
+            self.view.allowance.charge(cbor.len(), key.len() + size(&self.view.allowance, cbor))?;
             let value = decode(self.table, cbor)?;
             let mut rest = key.get(self.table.name.len() + 1..).unwrap_or_default();
             let key = K::decode(&mut rest)
@@ -267,23 +267,23 @@ impl<K: Key, V: DeserializeOwned> Iterator for Range<'_, K, V> {
     type Item = Result<(K, V), Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.step(false, stored::size, Table::value)
+        self.step(false, Allowance::size, Table::value)
     }
 
     fn last(mut self) -> Option<Self::Item> {
-        self.step(true, stored::size, Table::value)
+        self.step(true, Allowance::size, Table::value)
     }
 }
 
 impl<K: Key, V: DeserializeOwned> DoubleEndedIterator for Range<'_, K, V> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.step(true, stored::size, Table::value)
+        self.step(true, Allowance::size, Table::value)
     }
 }
 
 impl<K: Key, V> Keys<'_, K, V> {
     fn step(&mut self, is_reverse: bool) -> Option<Result<K, Fault>> {
-        let entry = self.0.step(is_reverse, |_| 0, |_, _| Ok(()))?;
+        let entry = self.0.step(is_reverse, |_, _| 0, |_, _| Ok(()))?;
         Some(entry.map(|(key, ())| key))
     }
 }
