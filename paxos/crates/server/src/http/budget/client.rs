@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -154,8 +153,10 @@ impl Client {
         }
         Some(async move {
             let _deferred = deferred;
-            let mut turn = pin!(self.turn.notified());
-            while is_congested() && timeout(RECHECK_INTERVAL, turn.as_mut()).await.is_err() {}
+            // Another stream may have taken the place of the chunk that was written.
+            while is_congested() {
+                let _ = timeout(RECHECK_INTERVAL, self.turn.notified()).await;
+            }
         })
     }
 
