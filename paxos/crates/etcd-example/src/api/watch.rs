@@ -23,11 +23,13 @@ pub(super) struct Watches {
     api: Api,
     /// Most streams are up to date, and need the same page.
     newest: Arc<Mutex<Arc<Page>>>,
+    /// Held for the read of an older page, which takes several times its size.
+    catching_up: Arc<Mutex<()>>,
 }
 
 impl Watches {
     pub(super) fn new(api: Api) -> Self {
-        Self { api, newest: Arc::default() }
+        Self { api, newest: Arc::default(), catching_up: Arc::default() }
     }
 
     async fn page(&self, from: i64) -> Result<Arc<Page>> {
@@ -37,6 +39,7 @@ impl Watches {
             *newest = read().await?;
         } else if from < newest.from {
             drop(newest);
+            let _one_at_a_time = self.catching_up.lock().await;
             return read().await;
         }
         Ok(Arc::clone(&newest))
@@ -48,7 +51,8 @@ impl watch_server::Watch for Watches {
     type WatchStream = BoxStream<'static, Result<WatchResponse>>;
 
     async fn watch(&self, requests: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>> {
-        let (client, mut responses) = mpsc::channel(16);
+        // The port cannot see this queue, so it must stay short.
+        let (client, mut responses) = mpsc::channel(1);
         let mut session = Session {
             node: self.clone(),
             client: client.clone(),
