@@ -84,6 +84,9 @@ pub struct GroupHeader {
     pub revision: u64,
     /// The group's clock, in milliseconds since the Unix epoch. Keys that had expired by then are omitted.
     pub clock: u64,
+    /// How many milliseconds that clock was behind the date, if a step was pending.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
     /// The number of keys.
     pub keys: u64,
     /// The total size of keys and values.

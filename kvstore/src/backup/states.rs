@@ -86,6 +86,9 @@ fn read_records(
     mut states: Vec<Store>,
 ) -> io::Result<Result<Vec<Store>, FileError>> {
     let adjust = |time: u64| (!omits_ttls).then(|| time.saturating_sub(setback));
+    // While a step is pending, streams use the date. A group's clock is one millisecond behind its time.
+    let dates = backup.header().groups.iter().filter_map(|it| it.clock.checked_add(it.lag?)?.checked_add(1));
+    let stream_time = dates.max().unwrap_or(0).saturating_sub(setback);
     loop {
         let record = match backup.record() {
             Ok(Some(record)) => record,
@@ -112,6 +115,7 @@ fn read_records(
             database,
             revision,
             expires_at: deadline,
+            stream_time,
             key,
             value,
         };
@@ -217,7 +221,8 @@ pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
         let (keys, bytes) = state.live_keys_and_bytes();
         let revision = state.revision();
         let clock = state.clock();
-        GroupHeader { group: group as u32, slot: applied.0, revision, clock, keys, bytes }
+        let lag = Some(state.clock_offset()).filter(|offset| *offset < 0).map(i64::unsigned_abs);
+        GroupHeader { group: group as u32, slot: applied.0, revision, clock, lag, keys, bytes }
     };
     header.groups = groups.iter().enumerate().map(of).collect();
     // Users are stored in the first group.

@@ -146,7 +146,7 @@ fn a_clock_that_was_behind_brings_no_later_write_into_a_restore_even_if_the_stor
 }
 
 #[test]
-fn a_ttl_from_after_a_jump_survives_a_restore_and_the_step_of_an_operator() {
+fn a_ttl_and_a_job_from_after_a_jump_survive_a_restore_and_the_step_of_an_operator() {
     if !clock::can_be_set() {
         return;
     }
@@ -163,6 +163,13 @@ fn a_ttl_from_after_a_jump_survives_a_restore_and_the_step_of_an_operator() {
     clock::set(&cluster.clock(1), DAY);
     wait_for_alarm(&cluster, 1, "s behind the clocks");
     ask::<()>(&cluster, "SET new 1 EX 3600");
+    for line in [
+        "XGROUP CREATE jobs workers $ MKSTREAM",
+        "XADD jobs * pay 100",
+        "XREADGROUP GROUP workers first STREAMS jobs >",
+    ] {
+        ask::<redis::Value>(&cluster, line);
+    }
     let backup = cluster.directory.path().join("pending").display().to_string();
     run(&["backup", "save", &backup]);
     archive.catch_up(&cluster);
@@ -181,5 +188,7 @@ fn a_ttl_from_after_a_jump_survives_a_restore_and_the_step_of_an_operator() {
             || if ask(cluster, "EXISTS old") { Err("it exists") } else { Ok(()) },
         );
         assert!((3_000..=3_601).contains(&ask::<i64>(cluster, "TTL new")));
+        let idle_for_an_hour: Vec<redis::Value> = ask(cluster, "XPENDING jobs workers IDLE 3600000 - + 1");
+        assert_eq!(idle_for_an_hour, []);
     }
 }

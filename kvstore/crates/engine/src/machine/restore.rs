@@ -23,6 +23,8 @@ pub struct BackupRecord<'a> {
     pub revision: u64,
     /// The expiry time in Unix milliseconds.
     pub expires_at: Option<u64>,
+    /// For a stream: the time until which its deliveries count as past, if that is after the store's clock.
+    pub stream_time: u64,
     /// The key.
     pub key: &'a [u8],
     /// The value of a string, or the RESP commands that build a collection or continue any value.
@@ -32,7 +34,8 @@ pub struct BackupRecord<'a> {
 /// Adds a record to a store from [`Store::for_restore`], keeping its revision and expiry time. The error is a
 /// noun phrase that names what this release does not support.
 pub fn restore_record(store: &mut Store, record: &BackupRecord<'_>) -> Result<(), String> {
-    let BackupRecord { kind, is_continuation, database, revision, expires_at, key, value } = *record;
+    let BackupRecord { kind, is_continuation, database, revision, expires_at, stream_time, key, value } =
+        *record;
     let clock = store.clock();
     let current_revision = store.revision();
     if database >= DATABASES {
@@ -47,7 +50,8 @@ pub fn restore_record(store: &mut Store, record: &BackupRecord<'_>) -> Result<()
         return Ok(());
     }
     store.set_clock_and_revision(clock, revision);
-    let mut ctx = Context::for_write(store, None, Header { time: Some(0), database, client: None });
+    let time = if kind == Kind::Stream { stream_time } else { 0 };
+    let mut ctx = Context::for_write(store, None, Header { time: Some(time), database, client: None });
     let outcome = execute_all(&mut ctx, value);
     if outcome.is_ok() && expires_at.is_some() {
         ctx.set_expiry(key, expires_at);

@@ -127,7 +127,7 @@ fn measure_step(
     step: fn(&ClusterClock) -> Option<Duration>,
 ) -> Result<Outcome, RequestError> {
     let step = local.consensus.upgrade().and_then(|node| step(&node.clock())).ok_or_else(|| {
-        RequestError::Unavailable("this node lacks the clocks of a majority; start the other nodes".into())
+        RequestError::Unavailable("this node lacks the clocks of a majority; start the other nodes, or retry if its clock has just jumped".into())
     })?;
     let group = local.groups.first().map_or(0, |group| group.id().0);
     Ok(Outcome { group, ok: true, step_ms: Some(step.as_millis() as u64), ..Outcome::default() })

@@ -121,6 +121,7 @@ fn a_backup_may_hold_longer_commands_than_clients_send_and_keys_that_have_just_e
                 database: 0,
                 revision: 1,
                 expires_at,
+                stream_time: 0,
                 key: words[1],
                 value: &value,
             },
