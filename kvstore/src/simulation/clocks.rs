@@ -8,8 +8,10 @@ use tokio::time::{Instant, sleep};
 use super::{cluster::Cluster, feature::Feature, operator::eventually, supervisor::Stop};
 
 const TTL_MILLIS: i64 = 600_000;
+/// A service follows a forward jump of up to 15 hours at once.
+const MAX_FOLLOWED_MILLIS: i64 = 15 * 3_600_000;
 
-/// Fails unless every node raises an alarm, and a TTL keeps running at the true rate.
+/// Fails unless every node raises an alarm, or in a service follows the clocks, and a TTL keeps running at the true rate.
 pub(super) async fn step_all(cluster: &Cluster) -> Result<(), String> {
     let plan = &cluster.world.plan;
     let has_ttls = !plan.has(Feature::Service) && !plan.evicts;
@@ -33,7 +35,9 @@ pub(super) async fn step_all(cluster: &Cluster) -> Result<(), String> {
     }
     let after_set = Instant::now();
 
-    set_clocks(if fastrand::bool() { 60_000 } else { -60_000 } << fastrand::u32(..20));
+    let millis = if fastrand::bool() { 60_000 } else { -60_000 } << fastrand::u32(..20);
+    let follows = plan.has(Feature::Service) && (0..=MAX_FOLLOWED_MILLIS).contains(&millis);
+    set_clocks(millis);
     cluster.world.reach("all clocks are wrong");
     let restarted = cluster.any_member();
     cluster.stop_node(restarted, Stop::any()).await;
@@ -43,8 +47,11 @@ pub(super) async fn step_all(cluster: &Cluster) -> Result<(), String> {
     sleep(Duration::from_secs(3)).await;
     for node in cluster.members_with_data() {
         let report: paxos_server::admin::Report = cluster.status(node).await?;
-        if !report.alarms.iter().any(|alarm| alarm.starts_with("cluster time is")) {
-            return Err(format!("node {node} does not report the wrong clocks: {:?}", report.alarms));
+        if report.alarms.iter().any(|alarm| alarm.starts_with("cluster time is")) == follows {
+            return Err(format!(
+                "with clocks {millis} ms ahead, node {node} has the alarms {:?}",
+                report.alarms
+            ));
         }
     }
     if has_ttls {

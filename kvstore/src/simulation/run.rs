@@ -253,7 +253,15 @@ async fn compare_replicas(cluster: &Cluster) -> Result<(), String> {
                         .iter()
                         .any(|it| alarm["kind"] == it.name()))
         };
-        let has_alarm = status["alarm_details"].as_array().is_none_or(|alarms| !alarms.iter().all(is_past));
+        // A service has followed the clocks forward, and stays ahead after they have returned.
+        let is_ahead = |alarm: &Json| {
+            plan.has(Feature::Service)
+                && plan.disturbances.contains(&Disturbance::WrongClock)
+                && alarm["kind"] == AlarmKind::ClusterTimeOff.name()
+        };
+        let is_expected = |alarm| is_past(alarm) || is_ahead(alarm);
+        let has_alarm =
+            status["alarm_details"].as_array().is_none_or(|alarms| !alarms.iter().all(is_expected));
         if !report.ready || has_alarm || report.groups.len() != usize::from(plan.groups) {
             return Err(format!("node {node} reports {report:?}"));
         }
