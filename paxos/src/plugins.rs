@@ -182,12 +182,21 @@ pub struct TransportPlugin {
     /// answer within the timeout, or an error if it is unbound or unreachable. A node with an empty disk waits
     /// after `None`, because the other may be loading the cluster's data.
     pub who_is_at: WhoIsAt,
+    /// Whether it keeps other machines out by itself; see [`with_own_security`](Self::with_own_security).
+    pub has_own_security: bool,
 }
 
 impl TransportPlugin {
     /// A transport.
     pub const fn new(name: &'static str, bind: Bind, who_is_at: WhoIsAt) -> Self {
-        Self { name: checked_name(name), bind, who_is_at }
+        Self { name: checked_name(name), bind, who_is_at, has_own_security: false }
+    }
+
+    /// Declares that the transport authenticates its peers, or that no other machine can reach it. The node's password does not
+    /// protect a plug-in, so a server otherwise starts only on a loopback address, or with `--allow-unauthenticated-access`.
+    #[must_use]
+    pub const fn with_own_security(self) -> Self {
+        Self { has_own_security: true, ..self }
     }
 }
 

@@ -37,7 +37,8 @@ pub static SOCKETS: TransportPlugin = TransportPlugin::new(
     "unix",
     |address, introduction| Ok(Box::new(sockets::UnixSockets::bind(address, introduction)?)),
     |address, timeout| Box::pin(sockets::who_is_at(address, timeout)),
-);
+)
+.with_own_security();
 
 /// `kvstore`'s values on disk, in a redb database.
 pub static VALUES: BlobPlugin =

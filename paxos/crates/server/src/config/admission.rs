@@ -1,5 +1,7 @@
 //! Decides whom each of a node's ports admits, and refuses a node that would be open to other machines by accident.
 
+use paxos::plugins::TransportPlugin;
+
 use crate::{
     failure::{Failure, Result},
     net::is_loopback,
@@ -69,6 +71,19 @@ pub(super) fn check(program: Program, ports: &[Port<'_>], is_opted_out: bool) ->
     )))
 }
 
+/// For a peer port that a plug-in opens, which knows nothing of the node's guards.
+pub(super) fn check_transport(plugin: &TransportPlugin, address: &str, is_opted_out: bool) -> Result<()> {
+    if !plugin.has_own_security && admits(address, Guards::default(), is_opted_out) == Admits::Nobody {
+        return Err(Failure::usage(format!(
+            "other machines could connect without authentication to the peer port {address}, because the transport \
+             {} checks no password; listen on 127.0.0.1, or accept that with --allow-unauthenticated-access. A \
+             transport that authenticates its peers declares that with TransportPlugin::with_own_security",
+            plugin.name
+        )));
+    }
+    Ok(())
+}
+
 /// For the node's routes in a program's own server, which may listen anywhere.
 pub(crate) fn check_mounted_routes(password: bool, is_opted_out: bool) -> Result<()> {
     if admits("0.0.0.0:0", Guards { password, ..Guards::default() }, is_opted_out) == Admits::Nobody {
@@ -88,6 +103,23 @@ mod tests {
         ["127.0.0.1:1", "127.9.9.9:0", "[::1]:1", "[::ffff:127.0.0.1]:1", "localhost:1"];
     const OTHERS: [&str; 7] =
         ["0.0.0.0:1", "[::]:1", "0:1", "10.0.0.1:1", "[fd00::1]:1", "db1:1", "localhost.example:1"];
+
+    #[test]
+    fn a_plug_in_listens_to_other_machines_only_with_its_own_security_or_the_opt_out() {
+        let plain = TransportPlugin::new("wire", |_, _| unreachable!(), |_, _| unreachable!());
+        for (plugin, address, is_opted_out, starts) in [
+            (plain, "10.0.0.1:1", false, false),
+            (plain, "10.0.0.1:1", true, true),
+            (plain, "127.0.0.1:1", false, true),
+            (plain.with_own_security(), "10.0.0.1:1", false, true),
+        ] {
+            assert_eq!(
+                check_transport(&plugin, address, is_opted_out).is_ok(),
+                starts,
+                "{plugin:?} {address}"
+            );
+        }
+    }
 
     #[test]
     fn a_port_admits_other_machines_without_authentication_only_after_the_opt_out() {

@@ -106,7 +106,11 @@ impl Review<'_> {
             guards: Guards { certificate: config.peer_tls() == PeerTls::Require, ..node },
             alternatives: vec!["--tls-peers require"],
         }));
-        admission::check(self.program, &ports, config.allow_unauthenticated_access)
+        admission::check(self.program, &ports, config.allow_unauthenticated_access)?;
+        let plugin = self.program.transport().zip(self.peer.as_ref());
+        plugin.map_or(Ok(()), |(plugin, peer)| {
+            admission::check_transport(plugin, &peer.listener, config.allow_unauthenticated_access)
+        })
     }
 
     /// Fails if the node has a certificate that none of the known ports would present.
@@ -133,7 +137,7 @@ impl Review<'_> {
         warnings
     }
 
-    /// A plug-in has its own addresses and its own security.
+    /// Neither the password nor the certificate applies to a plug-in.
     fn peer_listener(&self) -> Option<&String> {
         self.peer.as_ref().filter(|_| self.program.transport().is_none()).map(|peer| &peer.listener)
     }
