@@ -130,6 +130,24 @@ async fn each_watch_gets_its_events_once_and_previous_values_only_if_it_asks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_watch_that_is_behind_skips_only_what_it_does_not_select_and_learns_of_a_compaction() {
+    let cluster = start().await;
+    let node = api::routes(cluster.replica(1));
+    for key in ["large", "large", "small", "large", "large", "small"] {
+        write(&node, key, vec![0; if key == "large" { 600_000 } else { 1 }], 0).await;
+    }
+    assert_eq!(events(&mut watch(&node, vec![all_from(2)]).await, 6).await.len(), 6);
+    let small = WatchCreate { key: "small".into(), start_revision: 2, ..WatchCreate::default() };
+    let mut stream = watch(&node, vec![small.clone()]).await;
+    assert_eq!(events(&mut stream, 2).await, [(0, 4, None), (0, 7, None)]);
+
+    KvClient::new(node.clone()).compact(CompactionRequest { revision: 3, physical: false }).await.unwrap();
+    let mut stream = watch(&node, vec![small]).await;
+    assert!(stream.message().await.unwrap().unwrap().created);
+    assert_eq!(stream.message().await.unwrap().unwrap().compact_revision, 3);
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_large_lease_ends_in_batches() {
     let cluster = start().await;

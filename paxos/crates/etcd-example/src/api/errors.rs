@@ -1,6 +1,9 @@
 //! The status of each error.
 
-use paxos::service;
+use paxos::service::{
+    self,
+    UnavailableCause::{Overloaded, ReadersBusy},
+};
 use paxos_server::kv;
 use tonic::{Result, Status};
 
@@ -11,6 +14,9 @@ const MAX_TXN_OPS: usize = 128;
 
 pub(super) fn failed(error: service::Error) -> Status {
     match error {
+        _ if matches!(error.unavailable_cause(), Some(Overloaded | ReadersBusy)) => {
+            Status::resource_exhausted(error.to_string())
+        }
         service::Error::Unavailable(_) => Status::unavailable(error.to_string()),
         service::Error::Rejected(_) if !error.is_internal() => Status::invalid_argument(error.to_string()),
         service::Error::Unknown => Status::deadline_exceeded("etcdserver: request timed out"),

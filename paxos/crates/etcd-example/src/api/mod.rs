@@ -3,6 +3,7 @@
 mod errors;
 mod methods;
 mod node;
+mod pages;
 mod watch;
 
 use paxos::service::Replica;

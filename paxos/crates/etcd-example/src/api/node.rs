@@ -1,13 +1,13 @@
 //! Sends commands and queries to this node's replica, and turns their results into responses.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use paxos::{Read, Slot, service::Replica};
 use paxos_server::kv::{Handle, KvMachine, Outcome};
 use prost::Message;
-use tokio::sync::Mutex;
-use tonic::{Result, Status};
+use tokio::{sync::Mutex, time::sleep};
+use tonic::{Code, Result, Status};
 
 use super::errors::{failed, rejected};
 use crate::Proto;
@@ -18,6 +18,7 @@ use crate::store::{Command, Count, Query, Store};
 pub(super) const CURRENT: Read = Read::Lease;
 pub(super) const LOCAL: Read = Read::Stale { at_least: Slot::ZERO };
 const MAX_LISTS: usize = 256;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct Api {
@@ -38,6 +39,16 @@ impl Api {
 
     pub(super) async fn query<R: Message + Default>(&self, read: Read, query: Query) -> Result<R> {
         self.decode(self.store.query_with(read, &query).await.map_err(failed)?)
+    }
+
+    /// Waits for the end of an overload, which other clients cause. A client does not resume a stream that has failed with it.
+    pub(super) async fn query_for_stream<R: Message + Default>(&self, read: Read, query: Query) -> Result<R> {
+        loop {
+            match self.store.query_with(read, &query).await.map_err(failed) {
+                Err(status) if status.code() == Code::ResourceExhausted => sleep(RETRY_DELAY).await,
+                outcome => return self.decode(outcome?),
+            }
+        }
     }
 
     /// Each page of a list reports how many keys remain. A later page derives that from an earlier one.

@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Result, Status, Streaming, async_trait};
 
 use super::errors::{failed, rejected, unsupported};
 use super::node::{Api, CURRENT, LOCAL};
+use super::pages::Pages;
 use crate::pb::{watch_request::Change, *};
 use crate::store::Query;
 
@@ -21,28 +22,12 @@ const NO_WATCH: i64 = -1;
 #[derive(Clone)]
 pub(super) struct Watches {
     api: Api,
-    /// Most streams are up to date, and need the same page.
-    newest: Arc<Mutex<Arc<Page>>>,
-    /// Held for the read of an older page, which takes several times its size.
-    catching_up: Arc<Mutex<()>>,
+    pages: Arc<Pages>,
 }
 
 impl Watches {
     pub(super) fn new(api: Api) -> Self {
-        Self { api, newest: Arc::default(), catching_up: Arc::default() }
-    }
-
-    async fn page(&self, from: i64) -> Result<Arc<Page>> {
-        let read = async || self.api.query(LOCAL, Query::Events { from }).await.map(Arc::new);
-        let mut newest = self.newest.lock().await;
-        if from > newest.through {
-            *newest = read().await?;
-        } else if from < newest.from {
-            drop(newest);
-            let _one_at_a_time = self.catching_up.lock().await;
-            return read().await;
-        }
-        Ok(Arc::clone(&newest))
+        Self { api, pages: Arc::default() }
     }
 }
 
@@ -111,11 +96,11 @@ impl Session {
     }
 
     async fn serve(&mut self, requests: Vec<Result<WatchRequest>>) -> Result<()> {
-        let HeaderResponse { header } = self.node.api.query(CURRENT, Query::Revision).await?;
-        self.advance(header.unwrap_or_default().revision).await?;
+        let retained: Page = self.node.api.query_for_stream(CURRENT, Query::Revision).await?;
+        self.advance(retained.through).await?;
         for request in requests {
             match request?.change.ok_or_else(|| unsupported("this request"))? {
-                Change::Create(watch) => self.create(watch).await?,
+                Change::Create(watch) => self.create(watch, retained.from).await?,
                 Change::Cancel(cancel) => self.cancel(self.response(cancel.watch_id, self.revision)).await?,
                 Change::Progress(_) => self.wants_progress = true,
             }
@@ -123,7 +108,7 @@ impl Session {
         Ok(())
     }
 
-    async fn create(&mut self, mut watch: WatchCreate) -> Result<()> {
+    async fn create(&mut self, mut watch: WatchCreate, compacted: i64) -> Result<()> {
         if watch.fragment || watch.watch_id != 0 || watch.filters().count() < watch.filters.len() {
             return Err(unsupported("the options `fragment` and `watch_id`, or this filter"));
         } else if self.watches.len() >= MAX_WATCHES_PER_STREAM {
@@ -135,6 +120,11 @@ impl Session {
         self.watches.insert(id, watch);
         self.next_id += 1;
         self.send(WatchResponse { created: true, ..self.response(id, self.revision) }).await?;
+        if from < compacted {
+            return self
+                .cancel(WatchResponse { compact_revision: compacted, ..self.response(id, self.revision) })
+                .await;
+        }
         self.catch_up(id, from).await
     }
 
@@ -152,7 +142,9 @@ impl Session {
     /// Sends the events of the revisions `from..=self.revision` to the watches from `first_id` on.
     async fn catch_up(&mut self, first_id: i64, mut from: i64) -> Result<()> {
         while from <= self.revision && self.watches.range(first_id..).next().is_some() {
-            let page = self.node.page(from).await?;
+            let is_wanted =
+                |event: &Event| self.watches.range(first_id..).any(|(_, watch)| selects(watch, event));
+            let page = self.node.pages.get(&self.node.api, from, is_wanted).await?;
             let through = page.through.min(self.revision);
             let mut ended = Vec::new();
             for (&id, watch) in self.watches.range(first_id..) {
@@ -196,7 +188,8 @@ impl Session {
                 }
             }
             if !versions.is_empty() {
-                let RangeResponse { kvs, .. } = self.node.api.query(LOCAL, Query::Versions(versions)).await?;
+                let RangeResponse { kvs, .. } =
+                    self.node.api.query_for_stream(LOCAL, Query::Versions(versions)).await?;
                 places.into_iter().zip(kvs).for_each(|(place, kv)| *place = (kv.version > 0).then_some(kv));
             }
             self.send(WatchResponse { events, ..self.response(id, through) }).await?;

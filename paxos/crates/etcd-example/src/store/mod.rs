@@ -17,9 +17,9 @@ use tonic::Code;
 pub use self::tables::Count;
 use self::{tables::*, write::Writer};
 use crate::Proto;
-use crate::pb::{RangeRequest, RequestOp, response_op::Done};
+use crate::pb::{Page, RangeRequest, RequestOp, response_op::Done};
 
-/// Every replica holds the responses of a whole batch of commands. This fits one previous value of the largest size.
+/// Every replica computes the response of a write. This fits one previous value of the largest size.
 const MAX_RESPONSE_BYTES: usize = 5 << 20;
 
 /// The timer sends `Expire` and `Sweep`.
@@ -39,6 +39,7 @@ pub enum Query {
     Op(Proto<RequestOp>),
     /// With the count of an earlier page.
     Page(Proto<RangeRequest>, Option<Count>),
+    /// A page without events, which spans the revisions that are retained.
     Revision,
     Events {
         from: i64,
@@ -87,7 +88,9 @@ impl KvService for Store {
             Query::Page(Proto(range), earlier) => {
                 read::range(view, &meta, &range, earlier).map(|it| it.encode_to_vec())
             }
-            Query::Revision => Ok(Vec::new()),
+            Query::Revision => {
+                Ok(Page { from: meta.compacted, through: meta.revision, ..Page::default() }.encode_to_vec())
+            }
             Query::Events { from } => Ok(read::events(view, &meta, from)?.encode_to_vec()),
             Query::Versions(versions) => Ok(read::versions(view, &versions)?.encode_to_vec()),
             Query::TimeToLive { id, with_keys } => {
