@@ -1,8 +1,9 @@
-//! The host: everything that one group decides on one node, without I/O.
+//! The host: everything that one group decides on one node.
 //!
 //! A [`Host`] owns the group's [`Replica`](crate::core::Replica) and its state machine. It takes [`Event`]s
-//! and [`Request`]s, and emits messages, writes, [`Job`]s and answers to an [`Io`]. It has no runtime, thread,
-//! clock or store, so the tokio [`node`](crate::node) and the simulator run the same code.
+//! and [`Request`]s, and emits messages, writes, [`Job`]s and answers to an [`Io`]. It has no runtime or thread,
+//! and gets its clock and its snapshot store from its owner, so the tokio [`node`](crate::node) and the
+//! simulator run the same code. Its only I/O is in the calls of that store and of the state machine.
 //!
 //! # Contract
 //!

@@ -44,7 +44,7 @@ fn evalsha(env: Env<'_>, args: Args<'_>) -> Run {
     Run::Group(if env.services.quota.is_exceeded() { &op::EVALSHA_OOM } else { &op::EVALSHA })
 }
 
-/// Tells the scripts in `request`, which have these keys and arguments, how many subscribers their messages have.
+/// Gives the scripts in `request`, which have these keys and arguments, the subscriber counts of their messages.
 #[inline(never)]
 pub(in crate::server) fn count_subscribers<'a>(
     env: Env<'_>,

@@ -22,7 +22,7 @@ mod agreement;
 mod anchor;
 mod date;
 mod evidence;
-mod follower;
+mod jumps;
 mod rule;
 #[cfg(test)]
 mod tests;

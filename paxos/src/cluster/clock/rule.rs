@@ -12,7 +12,7 @@ use super::{
     anchor::Anchor,
     date::{Alarm, Leads, MAX_CORRECTION},
     evidence::{Interval, Micros, Reading, Received, SECOND, Sample, Surroundings, TOLERANCE, micros},
-    follower::Follower,
+    jumps::JumpTracker,
 };
 use crate::{
     planted::{self, Bug},
@@ -43,7 +43,7 @@ pub(crate) struct Clock {
     /// When the peers have reported whether their wall clocks have jumped together with the local one.
     settles_at: Micros,
     /// Set once the node runs a service.
-    follower: Option<Follower>,
+    jumps: Option<JumpTracker>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -89,14 +89,14 @@ impl Clock {
             skew: None,
             jumped_at: 0,
             settles_at: 0,
-            follower: None,
+            jumps: None,
         }
     }
 
-    /// See [`Follower`].
+    /// See [`JumpTracker`].
     pub(crate) fn follow_date_at_once(&mut self) {
         if !planted::is(Bug::ServiceAwaitsPersistentDate) {
-            self.follower.get_or_insert_default();
+            self.jumps.get_or_insert_default();
         }
     }
 
@@ -129,7 +129,7 @@ impl Clock {
         let awaits_peer = time < stepped_to + TIMEOUT
             && self.reports.values().any(|it| it.stepped_to < stepped_to)
             && !planted::is(Bug::StepIsRecordedAtOnce);
-        let awaits_step = self.follower.is_some_and(|follower| follower.holds_commands(reading));
+        let awaits_step = self.jumps.is_some_and(|jumps| jumps.holds_commands(reading));
         (!awaits_peer && !awaits_step).then_some(time)
     }
 
@@ -235,7 +235,7 @@ impl Clock {
         let mut anchor = Anchor { reading, time, date: date.unwrap_or(last_known) };
         if agreed.is_some() {
             date.into_iter().for_each(|date| self.leads.note(time - date, reading.before));
-            self.follower.iter_mut().for_each(|follower| follower.note(anchor, &sample));
+            self.jumps.iter_mut().for_each(|jumps| jumps.note(anchor, &sample));
             if let Some(later) = self.due_step(anchor, &sample) {
                 self.note_step(time, later, later);
                 anchor.time = later;
@@ -264,10 +264,9 @@ impl Clock {
             own.date += slept;
             self.jumped_at = reading.after;
             self.reports.clear();
-            if let Some(follower) =
-                self.follower.as_mut().filter(|_| last.wall_jump(reading) - slept >= TOLERANCE)
+            if let Some(jumps) = self.jumps.as_mut().filter(|_| last.wall_jump(reading) - slept >= TOLERANCE)
             {
-                follower.note_jump(reading);
+                jumps.note_jump(reading);
             }
             self.interrupt(Some(last), last.elapsed(reading) + slept >= TIMEOUT);
         }
@@ -337,7 +336,7 @@ impl Clock {
             return later.filter(is_plausible).or(Some(self.logged));
         }
         let has_persisted = sample.has_majority && self.leads.is_step_due(reading.before);
-        (has_persisted || self.follower.is_some_and(|follower| follower.is_step_due(reading))).then_some(date)
+        (has_persisted || self.jumps.is_some_and(|jumps| jumps.is_step_due(reading))).then_some(date)
     }
 
     fn note_step(&mut self, from: Micros, to: Micros, stepped_to: Micros) {
@@ -346,7 +345,7 @@ impl Clock {
         if to - from >= TOLERANCE {
             self.gap.is_correction = true;
             self.leads.forget();
-            self.follower.iter_mut().for_each(Follower::note_step);
+            self.jumps.iter_mut().for_each(JumpTracker::note_step);
         }
     }
 }

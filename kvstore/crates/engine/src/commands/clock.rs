@@ -1,4 +1,4 @@
-//! The operations that tell a group how far its clock is from the date, and when it steps. Clients cannot call them.
+//! The operations that report to a group how far its clock is from the date, and when it steps. Clients cannot call them.
 
 use super::prelude::*;
 use crate::store::{Import, Store, lag::CLOCK_TOLERANCE_MS};

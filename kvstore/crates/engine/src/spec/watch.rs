@@ -1,4 +1,4 @@
-//! What `EXEC` is told about a watched key.
+//! What `EXEC` learns about a watched key.
 
 use std::fmt;
 

@@ -35,7 +35,7 @@ pub(crate) struct Call {
 /// The body of a request, as its [`Meter`](super::Meter) sees it.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Upload {
-    /// What the handler has read and may still hold, or has been told to expect.
+    /// What the handler has read and may still hold, or expects from a declared size.
     pub(super) read: usize,
     /// What has arrived beyond that.
     pub(super) queued: usize,

@@ -11,14 +11,14 @@ use super::{
 };
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Follower {
+pub(super) struct JumpTracker {
     /// Whether the last sample has proved that most clocks are ahead.
     is_behind: bool,
     /// When the peers have reported whether their wall clocks have jumped together with the local one. Monotonic.
     settles_at: Micros,
 }
 
-impl Follower {
+impl JumpTracker {
     /// The date prefers the local clock if a peer's delay leaves that possible, so it is no proof by itself.
     pub(super) fn note(&mut self, Anchor { time, date, .. }: Anchor, sample: &Sample) {
         let is_proved = |earliest| earliest - time >= TOLERANCE / 2 && date - earliest < TOLERANCE;
