@@ -48,11 +48,11 @@ pub mod service {
         },
         replica::{end_watches, link, query_encoded, timer},
     };
-    pub use crate::state_machine::replies::Replies;
     pub use crate::typed::{
         call::{Call, apply_as_calls},
         service::execute_call,
     };
+    pub use crate::{state_machine::replies::Replies, support::quota::holding_results};
 }
 
 #[cfg(feature = "runtime")]

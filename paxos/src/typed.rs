@@ -315,6 +315,17 @@ pub(crate) fn is_executed(reply: &[u8]) -> bool {
     reply.starts_with(OK)
 }
 
+/// Whether a reply says only that the service has executed the command.
+#[cfg(feature = "runtime")]
+pub(crate) fn is_lost(reply: &[u8]) -> bool {
+    reply.starts_with(b"\xa1\x64Lost")
+}
+
+#[cold]
+fn discarded_reply() -> Bytes {
+    Outcome::<()>::Lost("the node's memory for replies was full".into()).encode()
+}
+
 /// How an encoded [`Outcome::Ok`] begins. It is a level of nesting.
 const OK: &[u8] = b"\xa1\x62Ok";
 
@@ -324,7 +335,7 @@ enum Outcome<R> {
     Ok(R),
     /// The request could not be decoded and changed nothing.
     Err(String),
-    /// The command was applied, but its reply cannot be encoded.
+    /// The command was applied, but its reply cannot be encoded, or was discarded.
     Lost(String),
 }
 

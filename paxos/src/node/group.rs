@@ -309,7 +309,7 @@ impl Group {
     }
 
     /// Like [`ask`](Self::ask), but a stale read may have to wait until the replica has caught up.
-    fn ask_for_client<T: Send>(
+    pub(super) fn ask_for_client<T: Send>(
         &self,
         read: Read,
         query: Query,

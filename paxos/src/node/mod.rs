@@ -65,6 +65,7 @@ mod prometheus;
 mod relaying;
 mod removing;
 mod request;
+pub(crate) mod results;
 mod router;
 mod running;
 mod schedule;

@@ -6,11 +6,12 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tracing::Span;
 
-use super::{admission::Weight, trace::Trace};
+use super::{admission::Weight, results::Charged, trace::Trace};
 use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{self, Commands, Query, Read},
     snapshot::SnapshotError,
+    support::quota::Quota,
     types::{Membership, NodeId, Slot, Time},
 };
 
@@ -105,6 +106,7 @@ impl Reply {
 /// Receives the outcome of a read.
 pub(super) enum ReadReply {
     One(oneshot::Sender<Result<Bytes, ReadError>>),
+    Charged(oneshot::Sender<Result<Charged, ReadError>>, Arc<Quota>),
     Many(oneshot::Sender<Result<Answers, ReadError>>),
     /// For a barrier or an inspection, which gets the applied slot.
     Slot(oneshot::Sender<Result<Slot, ReadError>>),
@@ -115,6 +117,9 @@ impl ReadReply {
     pub(super) fn answer(self, query: Query, answers: &mut Vec<Bytes>, applied: Slot) {
         match self {
             Self::One(reply) => drop(reply.send(Ok(answers.pop().unwrap_or_default()))),
+            Self::Charged(reply, quota) => {
+                drop(reply.send(Ok(Charged::new(answers.pop().unwrap_or_default(), &quota))));
+            }
             Self::Many(reply) => {
                 let unanswered = match query {
                     Query::Many { mut queries, .. } => queries.split_off(answers.len()),
@@ -129,6 +134,7 @@ impl ReadReply {
     pub(super) fn refuse(self, error: ReadError) {
         match self {
             Self::One(reply) => drop(reply.send(Err(error))),
+            Self::Charged(reply, _) => drop(reply.send(Err(error))),
             Self::Many(reply) => drop(reply.send(Err(error))),
             Self::Slot(reply) => drop(reply.send(Err(error))),
         }
@@ -165,6 +171,7 @@ impl host::Caller for Caller {
         let Self::Read(Reader { reply, .. }) = self else { return false };
         match reply {
             ReadReply::One(reply) => reply.is_closed(),
+            ReadReply::Charged(reply, _) => reply.is_closed(),
             ReadReply::Many(reply) => reply.is_closed(),
             ReadReply::Slot(reply) => reply.is_closed(),
         }

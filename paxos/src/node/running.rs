@@ -27,6 +27,7 @@ use super::{
     event::Event,
     group::Group,
     liveness::{Liveness, PeerEvent, PeerHealth},
+    results::ResultQuotas,
     router::Router,
     worker::Workers,
 };
@@ -73,6 +74,7 @@ pub struct Node {
     /// Removals outlast the futures that began them.
     pub(super) removal_tasks: Opaque<Mutex<JoinSet<Result<(), NodeError>>>>,
     pub(crate) admits_clients: OnceLock<Arc<AtomicBool>>,
+    pub(crate) result_quotas: Arc<ResultQuotas>,
     pub(super) is_down: bool,
 }
 

@@ -45,6 +45,7 @@ use super::{
     maintenance,
     relaying::Relaying,
     request::Caller,
+    results::ResultQuotas,
     router::Router,
     running::{Node, Served},
     scrub,
@@ -258,6 +259,7 @@ impl Node {
         }
         Ok(Self {
             workers: Workers::start(&environment),
+            result_quotas: ResultQuotas::new(Some(environment.identity.node)),
             environment: Opaque::new(environment),
             background,
             router: router.into(),

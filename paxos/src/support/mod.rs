@@ -7,6 +7,9 @@ pub(crate) mod hash;
 #[cfg(feature = "runtime")]
 pub(crate) mod opaque;
 #[cfg(feature = "std")]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+pub(crate) mod quota;
+#[cfg(feature = "std")]
 pub(crate) mod small_bytes;
 pub(crate) mod splitmix;
 #[cfg(feature = "runtime")]

@@ -1,11 +1,14 @@
 //! The input of a typed service's machine.
 
-use std::vec::Vec;
+use std::{sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
 use super::context::{self, Stamp};
-use crate::state_machine::{ApplyCommand, Chosen, MachineError, replies::Replies};
+use crate::{
+    state_machine::{ApplyCommand, Chosen, MachineError, replies::Replies},
+    support::quota::Quota,
+};
 
 /// A command that the service executes, with all that belongs to it.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +21,8 @@ pub struct Call<'a> {
     pub keeps_reply: bool,
     /// `None` at version 0.
     pub(crate) stamp: Option<Stamp>,
+    /// What its reply counts against.
+    pub(crate) quota: Option<&'a Arc<Quota>>,
 }
 
 impl<'a> Call<'a> {
@@ -28,6 +33,7 @@ impl<'a> Call<'a> {
             payload: &command.payload,
             keeps_reply: false,
             stamp: context::find(command.id),
+            quota: None,
         }
     }
 
@@ -40,6 +46,17 @@ impl<'a> Call<'a> {
     /// The logged command with only the service's own bytes.
     pub fn to_command(&self) -> ApplyCommand {
         ApplyCommand { payload: self.logged.payload.slice_ref(self.payload), ..*self.logged }
+    }
+
+    /// Call it after pushing the reply. If the node cannot afford that, the caller learns only that the command was executed.
+    #[inline]
+    pub(crate) fn charge_reply(&self, replies: &mut Replies) {
+        if let Some(quota) = self.quota
+            && !replies.charge_last(quota)
+        {
+            quota.report_lost_reply();
+            replies.push(&super::discarded_reply());
+        }
     }
 
     /// Runs `execute` in the command's context, and [tracks](ApplyCommand::track) it.

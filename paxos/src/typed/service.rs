@@ -232,6 +232,8 @@ pub fn execute_call<S: Service, T>(
             },
         };
         replies.push_with(|bytes| outcome.append_to(bytes));
+        drop(outcome);
+        call.charge_reply(replies);
         Ok(())
     })
 }

@@ -39,8 +39,9 @@ pub struct Change<S: Service> {
     pub position: Position,
     /// The command.
     pub command: S::Command,
-    /// What its caller was sent, which shows whether the service accepted it. `None` if the reply exceeds 4 MiB, or the
-    /// service keeps its state on disk and the node has lost the reply in a crash.
+    /// What its caller was sent, which shows whether the service accepted it. `None` if the reply exceeds 4 MiB, if
+    /// the node was short of memory for large replies, or if the service keeps its state on disk and the node has lost the
+    /// reply in a crash.
     pub reply: Option<S::Reply>,
 }
 

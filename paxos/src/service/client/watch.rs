@@ -124,6 +124,7 @@ impl Request {
     fn spawn(endpoint: Arc<dyn Endpoint>, query: Bytes, mut cursor: Option<Cursor>) -> Self {
         let (sender, outcome) =
             watch::channel(Err(Error::unavailable(UnavailableCause::Stopped, "the watch's task has ended")));
+        let is_established = cursor.is_some();
         let follow = async move {
             loop {
                 match endpoint.watch(query.clone(), cursor).await {
@@ -133,12 +134,18 @@ impl Request {
                         sleep(REFRESH_INTERVAL).await;
                     }
                     Err(Error::Unavailable(_)) if cursor.is_some() => cursor = None,
+                    Err(error) if is_established && is_overload(&error) => sleep(RETRY_DELAY).await,
                     Err(error) => return drop(sender.send(Err(error))),
                 }
             }
         };
         Self { task: tokio::spawn(follow.in_current_span()), outcome }
     }
+}
+
+/// Other clients cause it, so it must not end a watch.
+fn is_overload(error: &Error) -> bool {
+    matches!(error.unavailable_cause(), Some(UnavailableCause::Overloaded | UnavailableCause::ReadersBusy))
 }
 
 impl Drop for Request {

@@ -80,7 +80,10 @@ impl<S: Service + StateMachine> Executor for HandWritten<S> {
         let stamps = calls.iter().filter_map(|call| Some((call.logged.id, call.stamp?))).collect();
         let mut own = Vec::with_capacity(calls.len());
         context::with_run(stamps, || self.0.apply(Chosen { upto, commands: &commands }, &mut own))?;
-        own.iter().for_each(|reply| replies.push(reply));
+        for (index, reply) in own.into_iter().enumerate() {
+            replies.push(&reply);
+            calls.get(index).inspect(|call| call.charge_reply(replies));
+        }
         Ok(())
     }
 

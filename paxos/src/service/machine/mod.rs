@@ -24,7 +24,7 @@ use std::{
     any::Any,
     borrow::Cow,
     boxed::Box,
-    fmt, io,
+    fmt, io, iter,
     marker::PhantomData,
     sync::{Arc, atomic::Ordering::Relaxed},
     vec::Vec,
@@ -51,6 +51,7 @@ use self::{
 };
 use crate::{
     forward_state_machine,
+    node::results::ResultQuotas,
     planted::{self, Bug},
     recovery::poison::scope,
     sessions::{
@@ -64,7 +65,7 @@ use crate::{
     support::{splitmix::mix, unwind::lock},
     typed::{
         Service, Typed, TypedStateMachine, call::Call, context, decode_command, encode_command, fingerprint,
-        is_executed,
+        is_executed, is_lost,
     },
     types::{ProposalId, Slot},
 };
@@ -77,6 +78,7 @@ pub struct Machine<S> {
     executor: Box<dyn Executor>,
     /// Those of the current run.
     replies: Replies,
+    quotas: Arc<ResultQuotas>,
     state: State,
     keys: Keys,
     pipelines: Pipelines,
@@ -144,6 +146,7 @@ impl<S: Service> Machine<S> {
             ledger,
             executor,
             replies: Replies::default(),
+            quotas: ResultQuotas::new(None),
             state: State::default(),
             keys,
             pipelines: Pipelines::default(),
@@ -157,6 +160,12 @@ impl<S: Service> Machine<S> {
     #[cfg(all(test, feature = "testing"))]
     pub(super) const fn assume_version(&mut self, version: u32) {
         self.state.version = version;
+    }
+
+    /// Counts its results together with those of the other services of its node.
+    pub(super) fn share_quotas(&mut self, quotas: Arc<ResultQuotas>) {
+        let _ = self.published.answers.set(quotas.answers.clone());
+        self.quotas = quotas;
     }
 
     pub(super) fn can_limit_reads(&self) -> bool {
@@ -173,7 +182,11 @@ impl<S: Service> Machine<S> {
     }
 
     /// Gives each command its context, and selects those that are executed.
-    fn admit<'a>(&mut self, Chosen { upto, commands }: Chosen<'a>) -> Result<Run<'a>, MachineError> {
+    fn admit<'a>(
+        &mut self,
+        Chosen { upto, commands }: Chosen<'a>,
+        quotas: &'a ResultQuotas,
+    ) -> Result<Run<'a>, MachineError> {
         let skipped = scope::skipped();
         if skipped.iter().any(|command| Entry::parse(&command.payload).is_timer()) {
             self.published.has_skipped_timer.store(true, Relaxed);
@@ -213,6 +226,7 @@ impl<S: Service> Machine<S> {
                 payload,
                 keeps_reply,
                 stamp: seed.map(|seed| run.state.stamp_with(seed)),
+                quota: Some(quotas.for_reply_to(logged.id)),
             });
         }
         Ok(run)
@@ -293,6 +307,7 @@ impl<S: Service> Machine<S> {
             let ProposalId { node, incarnation, sequence } = call.logged.id;
             let sequence = if planted::is(Bug::BatchHasOneFeedPosition) { 0 } else { sequence };
             let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
+            let reply = reply.filter(|reply| !is_lost(reply));
             self.history.add((call.logged.slot, id), &command, reply, S::FEED_BYTES);
             if !run.pipelined.is_empty() {
                 recorded.push((index, self.history.last()));
@@ -305,16 +320,17 @@ impl<S: Service> Machine<S> {
     fn complete_pipelined(&mut self, run: &Run<'_>, new: usize, positions: &[Position]) {
         let mut pipelined = run.pipelined.iter().peekable();
         let mut revised = Replies::default();
-        for (index, ((_, reply), position)) in
-            with_replies(&run.calls, &self.replies, new).zip(positions).enumerate()
+        let mut prefix = Vec::new();
+        for (index, (reply, position)) in
+            reply_indexes(&run.calls, &self.replies, new).zip(positions).enumerate()
         {
             let verdict = pipelined.next_if(|(next, _)| *next == index).map(|(_, verdict)| *verdict);
-            revised.push_with(|bytes| {
-                verdict.inspect(|verdict| verdict.put(*position, bytes));
-                if verdict.is_none_or(|verdict| verdict == Verdict::Executed) {
-                    bytes.extend_from_slice(reply.unwrap_or_default());
-                }
-            });
+            prefix.clear();
+            verdict.inspect(|verdict| verdict.put(*position, &mut prefix));
+            match reply.filter(|_| verdict.is_none_or(|verdict| verdict == Verdict::Executed)) {
+                Some(reply) => self.replies.move_to(reply, &prefix, &mut revised),
+                None => revised.push(&prefix),
+            }
         }
         self.replies = revised;
     }
@@ -324,13 +340,21 @@ impl<S: Service> Machine<S> {
         if !run.keyed.is_empty() {
             let mut keyed = run.keyed.drain(..).peekable();
             let mut revised = Replies::default();
-            for (position, (call, reply)) in with_replies(&run.calls, &self.replies, new).enumerate() {
-                let executed =
-                    || reply.map(Vec::from).or_else(|| self.executor.kept_reply(call).map(Vec::from));
+            let replies = reply_indexes(&run.calls, &self.replies, new);
+            for (position, (call, reply)) in run.calls.iter().zip(replies).enumerate() {
                 let position = if planted::is(Bug::KeyTakesNeighborsReply) { position + 1 } else { position };
-                match keyed.next_if(|(next, _)| *next == position) {
-                    Some((_, admission)) => revised.push(&self.keys.complete(admission, executed)),
-                    None => revised.push(reply.unwrap_or_default()),
+                match (keyed.next_if(|(next, _)| *next == position), reply) {
+                    (Some((_, Admission::First(record))), Some(reply)) => {
+                        self.keys.keep(&record, self.replies.get(reply).to_vec().into());
+                        self.replies.move_to(reply, &[], &mut revised);
+                    }
+                    (Some((_, admission)), _) => {
+                        let kept = || self.executor.kept_reply(call).map(Vec::from);
+                        revised.push(&self.keys.complete(admission, kept));
+                        call.charge_reply(&mut revised);
+                    }
+                    (None, Some(reply)) => self.replies.move_to(reply, &[], &mut revised),
+                    (None, None) => revised.push(&[]),
                 }
             }
             self.replies = revised;
@@ -449,12 +473,16 @@ fn with_replies<'r, 'a>(
     replies: &'r Replies,
     new: usize,
 ) -> impl Iterator<Item = (&'r Call<'a>, Option<&'r [u8]>)> {
-    let mut replies = replies.last_of(new);
-    let held = calls.len() - new;
-    calls
-        .iter()
-        .enumerate()
-        .map(move |(position, call)| (call, (position >= held).then(|| replies.next()).flatten()))
+    calls.iter().zip(reply_indexes(calls, replies, new).map(|index| Some(replies.get(index?))))
+}
+
+/// Where the reply of each call is. Only the last `new` have one.
+fn reply_indexes(
+    calls: &[Call<'_>],
+    replies: &Replies,
+    new: usize,
+) -> impl Iterator<Item = Option<usize>> + use<> {
+    iter::repeat_n(None, calls.len() - new).chain((replies.count() - new..replies.count()).map(Some))
 }
 
 impl<S: Service> StateMachine for Machine<S> {
@@ -469,7 +497,8 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, answers: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        let mut run = self.admit(chosen)?;
+        let quotas = self.quotas.clone();
+        let mut run = self.admit(chosen, &quotas)?;
         let (executed, changed) = context::collect_changes(|| self.execute(&run));
         let new = executed?;
         let before = self.history.last();

@@ -1,6 +1,7 @@
 //! What a [`Machine`](crate::service::Machine), its queries and the tasks of its replica publish for each other.
 
 use std::{
+    boxed::Box,
     ops::Deref,
     sync::{
         Arc, Mutex, OnceLock,
@@ -20,8 +21,11 @@ use super::{
 };
 use crate::{
     error::ReadError,
-    node::{ClusterClock, Group, Moment, Read},
-    support::unwind::lock,
+    node::{
+        ClusterClock, Group, Moment, Read,
+        results::{self, Charged, ResultQuotas},
+    },
+    support::{quota::Quota, unwind::lock},
     typed::context::{QueryClock, Stamp},
 };
 
@@ -35,6 +39,8 @@ pub(crate) struct Published {
     state: Mutex<State>,
     /// Set by the replica.
     pub(crate) clock: OnceLock<ClusterClock>,
+    /// Likewise, before the first query.
+    pub(super) answers: OnceLock<Arc<Quota>>,
     pub(crate) watchers: Watchers,
     /// Wakes the timer's task after commands.
     pub(crate) applied: Notify,
@@ -80,13 +86,22 @@ impl Published {
         query: Bytes,
     ) -> impl Future<Output = Result<Bytes, ReadError>> {
         let mut untimed = this.untimed_queries.load(Relaxed);
-        let first = group.query(read, query.clone());
+        let mut submitted = results::submit(&group, this.answers(), read, query.clone());
         async move {
-            let mut answer = first.await?;
             let mut deadline = None;
-            while matches!(read, Read::Linearizable | Read::Lease)
-                && this.untimed_queries.load(Relaxed) != untimed
-            {
+            loop {
+                let answer = match submitted.await? {
+                    Charged::Kept { answer, .. } => answer,
+                    // Boxed, because it is rare.
+                    Charged::Discarded { bytes } => {
+                        Box::pin(results::repeat(&group, this.answers(), bytes, read, query.clone())).await?
+                    }
+                };
+                let must_be_current = matches!(read, Read::Linearizable | Read::Lease);
+                if !must_be_current || this.untimed_queries.load(Relaxed) == untimed {
+                    return Ok(answer);
+                }
+                drop(answer);
                 let deadline = *deadline
                     .get_or_insert_with(|| Instant::now() + 2 * Duration::from_millis(STEP_TIMEOUT_MS));
                 if Instant::now() >= deadline {
@@ -94,10 +109,13 @@ impl Published {
                 }
                 sleep(RETRY_DELAY).await;
                 untimed = this.untimed_queries.load(Relaxed);
-                answer = group.query(read, query.clone()).await?;
+                submitted = results::submit(&group, this.answers(), read, query.clone());
             }
-            Ok(answer)
         }
+    }
+
+    fn answers(&self) -> &Arc<Quota> {
+        self.answers.get_or_init(|| ResultQuotas::new(None).answers.clone())
     }
 
     pub(super) fn set_state(&self, state: State) {

@@ -110,6 +110,7 @@ impl<S: Service> Replica<S> {
         let sender = Arc::downgrade(&machine.applied);
         let is_on_disk = machine.persistent().is_some();
         let can_limit_reads = machine.can_limit_reads();
+        machine.share_quotas(node.result_quotas.clone());
         if let Origin::Import { .. } = origin {
             machine.prepare_bootstrap(liveness.wall_clock().as_millis() as u64)?;
         }

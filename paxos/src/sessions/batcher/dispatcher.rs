@@ -28,7 +28,7 @@ use crate::{
         proposer::Outcome,
         wire::{self, Answer, Command, SessionId},
     },
-    typed::is_undecoded,
+    typed::{is_lost, is_undecoded},
 };
 
 /// Each byte of commands extends an attempt by this much, which allows for 2 Mbit/s.
@@ -311,8 +311,9 @@ impl Dispatcher {
     /// Sends the next batch, if there is one and the window has space.
     async fn send(&mut self, link: &dyn Link, session: SessionId) -> bool {
         let acked = self.flights.front().map_or(self.next_sequence, |flight| flight.first_sequence);
+        let window = self.options.window.min(self.pace.max_calls());
         let max_calls =
-            (self.options.window - (self.next_sequence - acked)).min(MAX_BATCH_COMMANDS as u64) as usize;
+            window.saturating_sub(self.next_sequence - acked).min(MAX_BATCH_COMMANDS as u64) as usize;
         let waiting = self.queue.len();
         let age = self.flights.front().map_or(Duration::ZERO, |flight| flight.attempt.began.elapsed());
         // Filling every small gap in the window would fragment the batches.
@@ -394,6 +395,9 @@ impl Dispatcher {
         self.bytes_in_flight -= flight.bytes;
         let is_first_failure = self.unsettled.is_empty();
         let error = retried_error(&outcomes);
+        let replies = outcomes.iter().flatten().filter(|answer| !is_discarded(answer));
+        let (count, bytes) = replies.fold((0, 0), |(count, bytes), reply| (count + 1, bytes + reply.len()));
+        self.pace.on_replies(count, bytes);
         let mut answered = 0;
         for ((call, outcome), sequence) in flight.calls.into_iter().zip(outcomes).zip(flight.first_sequence..)
         {
@@ -542,6 +546,11 @@ impl Drop for Dispatcher {
 
 fn span_id(call: &Call) -> Option<tracing::Id> {
     call.span.as_ref()?.id()
+}
+
+/// Its size says nothing about that of the reply.
+fn is_discarded(answer: &[u8]) -> bool {
+    answer.strip_prefix(&[Answer::REPLY]).is_some_and(is_lost)
 }
 
 fn is_final(error: &ProposeError) -> bool {

@@ -15,10 +15,17 @@ const MAX_WINDOW: usize = 32 << 20;
 /// A slow disk or link has a high latency under any load, and a smaller window would only waste its capacity.
 const SMALL_WINDOW: usize = 16 << 10;
 
+/// The replies of the calls in flight should stay well below what a node holds for its callers.
+const REPLY_WINDOW: usize = 32 << 20;
+/// Each answered call lowers the expected size of a reply by this fraction.
+const REPLY_DECAY: f64 = 1.0 / 64.0;
+
 pub(super) struct Pace {
     deadline: Duration,
     /// A batch is sent while less than this is in flight.
     pub(super) window: usize,
+    /// The expected size of a reply. It rises at once, because a node discards the replies that it cannot hold.
+    reply_bytes: usize,
     /// How long the last batch took.
     latency: Duration,
     /// The node has refused a call of the current backlog.
@@ -46,6 +53,7 @@ impl Pace {
         Self {
             deadline,
             window: INITIAL_WINDOW,
+            reply_bytes: 0,
             latency: Duration::ZERO,
             was_refused: false,
             was_late: false,
@@ -73,6 +81,18 @@ impl Pace {
         };
         self.window = sustainable.min(most).max(least).min(MAX_WINDOW);
         self.latency = took;
+    }
+
+    /// How many calls may be in flight.
+    pub(super) fn max_calls(&self) -> u64 {
+        REPLY_WINDOW.div_ceil(self.reply_bytes.max(1)) as u64
+    }
+
+    /// A batch has got `count` replies, with `bytes` in total.
+    pub(super) fn on_replies(&mut self, count: usize, bytes: usize) {
+        let decayed =
+            self.reply_bytes as f64 * (1.0 - REPLY_DECAY).powi(count.try_into().unwrap_or(i32::MAX));
+        self.reply_bytes = (decayed as usize).max(bytes / count.max(1));
     }
 
     pub(super) fn on_answer(&mut self, now: Instant, bytes: usize) {

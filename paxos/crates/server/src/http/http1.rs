@@ -17,6 +17,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use paxos::internal::service::holding_results;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
@@ -44,7 +45,7 @@ pub(super) async fn serve(
     let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service).with_upgrades());
     tokio::select! {
         biased;
-        ended = connection.as_mut() => ended,
+        ended = poll_fn(|context| holding_results(|| connection.as_mut().poll(context))) => ended,
         () = disconnect.cancelled() => Ok(()),
         grace = closer => {
             connection.as_mut().graceful_shutdown();

@@ -19,6 +19,7 @@ mod front_pages;
 mod journal;
 mod key_table;
 mod kinds;
+mod large_results;
 mod last_release;
 mod leader_tasks;
 mod listeners;

@@ -194,7 +194,8 @@ impl Keys {
         reply.unwrap_or_else(|| Refusal::ReplyLost.encode())
     }
 
-    fn keep(&mut self, record: &Record, reply: ByteBuf) {
+    /// Likewise for a first call whose reply is at hand.
+    pub(crate) fn keep(&mut self, record: &Record, reply: ByteBuf) {
         if self.by_expiry.contains_key(&record.expiry) {
             self.reply_bytes += reply.len();
             self.with_reply.insert(record.expiry);

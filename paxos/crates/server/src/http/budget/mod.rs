@@ -2,6 +2,7 @@
 //!
 //! A [`Budget`] belongs to a port, a [`Client`](client::Client) to a connection, and a [`Call`] to a request. A call is charged
 //! for its request from the first byte until the response begins, and for its response until that is written.
+//! A reply or an answer counts against a quota of the node until the poll ends that turns it into a response.
 //!
 //! 1. A call that would grow beyond the budget ends, unless its client has less than an equal share.
 //! 2. The clients with more than their share then pay for that overdraft, in [`shedding`].

@@ -1,0 +1,96 @@
+//! The memory of a node's large replies and answers, until their callers have taken them.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
+
+use super::{Group, request::ReadReply};
+use crate::{
+    error::ReadError,
+    host::{Query, Read},
+    support::quota::{Claim, FREE_BYTES, Quota},
+    types::{NodeId, ProposalId},
+};
+
+/// Shorter than the deadline of a remote handle, which would take this node for dead.
+const MAX_WAIT: Duration = Duration::from_secs(8);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// They are apart, so that neither queries nor the clients of other nodes can cost a caller its reply.
+#[derive(Debug)]
+pub(crate) struct ResultQuotas {
+    node: Option<NodeId>,
+    own_replies: Arc<Quota>,
+    /// Only a retry or a feed can ask for these. They count until their run ends.
+    other_replies: Arc<Quota>,
+    pub(crate) answers: Arc<Quota>,
+}
+
+impl ResultQuotas {
+    /// `None` for a machine that runs in no node.
+    pub(crate) fn new(node: Option<NodeId>) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            own_replies: Quota::new(128 << 20),
+            other_replies: Quota::new(64 << 20),
+            answers: Quota::new(64 << 20),
+        })
+    }
+
+    #[inline]
+    pub(crate) fn for_reply_to(&self, command: ProposalId) -> &Arc<Quota> {
+        if Some(command.node) == self.node { &self.own_replies } else { &self.other_replies }
+    }
+}
+
+/// An answer, as it waits for its caller.
+pub(crate) enum Charged {
+    Kept { answer: Bytes, _claim: Option<Claim> },
+    Discarded { bytes: usize },
+}
+
+impl Charged {
+    #[inline]
+    pub(super) fn new(answer: Bytes, quota: &Arc<Quota>) -> Self {
+        let bytes = answer.len();
+        if bytes <= FREE_BYTES {
+            return Self::Kept { answer, _claim: None };
+        }
+        quota
+            .claim(bytes)
+            .map_or(Self::Discarded { bytes }, |claim| Self::Kept { answer, _claim: Some(claim) })
+    }
+}
+
+/// Submits a query like [`Group::query`].
+pub(crate) fn submit(
+    group: &Group,
+    quota: &Arc<Quota>,
+    read: Read,
+    query: Bytes,
+) -> impl Future<Output = Result<Charged, ReadError>> + Send + use<> {
+    let (reply, answer) = oneshot::channel();
+    group.ask_for_client(read, Query::One(query), ReadReply::Charged(reply, quota.clone()), answer)
+}
+
+/// Runs a query again whose answer was discarded, as soon as `quota` has space for that many `bytes`.
+pub(crate) async fn repeat(
+    group: &Group,
+    quota: &Arc<Quota>,
+    bytes: usize,
+    read: Read,
+    query: Bytes,
+) -> Result<Bytes, ReadError> {
+    let deadline = Instant::now() + MAX_WAIT;
+    while Instant::now() < deadline {
+        if let Some(_claim) = quota.claim(bytes) {
+            return group.query(read, query).await;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    Err(ReadError::Overloaded { retry_after: Duration::from_secs(1) })
+}
