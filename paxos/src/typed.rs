@@ -66,7 +66,7 @@
 //! A node that cannot decode a command from another version halts the group locally, because skipping the
 //! command would make its replica diverge. Upgrade that node and restart it. A
 //! [`Replica`](crate::service::Replica) prevents this if the service declares its [`VERSION`](Service::VERSION);
-//! `paxos/book/library/service.md` shows how.
+//! `paxos/book/library/versions.md` shows how.
 
 pub(crate) mod call;
 mod codec;

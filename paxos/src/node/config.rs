@@ -57,7 +57,7 @@ pub struct Config {
     /// Whether the store runs on a dedicated thread, and snapshot work on the runtime's blocking threads (the
     /// default). If `false`, both run as tasks of the node's runtime, which each blocking call then stalls.
     /// That suits in-memory stores and tests with a paused clock. It also disables the protection against
-    /// slow commands and queries (`paxos/book/library/service.md#slow-commands-and-queries`), which needs
+    /// slow commands and queries (`paxos/book/library/large.md#slow-commands-and-queries`), which needs
     /// threads.
     pub storage_thread: bool,
     /// The rate limit for sending snapshots, across all groups and peers. 0 means unlimited. It can be

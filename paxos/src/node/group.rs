@@ -223,7 +223,7 @@ impl Group {
     /// A [`Read::Linearizable`] always has to wait. Other reads are answered only within a few milliseconds
     /// of a call of `query`, so that they cannot starve the group. The group waits while the query runs, and
     /// is not protected against an undeclared slow query
-    /// (`paxos/book/library/service.md#slow-commands-and-queries`).
+    /// (`paxos/book/library/large.md#slow-commands-and-queries`).
     pub fn try_query(&self, read: Read, query: &Bytes) -> Option<Bytes> {
         if read == Read::Linearizable || self.0.is_suspended() || self.must_catch_up(read) {
             return None;

@@ -6,7 +6,7 @@
 //! heartbeats.
 //!
 //! The state machine also runs in the event loop, unless it is slow
-//! (`paxos/book/library/service.md#slow-commands-and-queries`). The groups share one worker per thread of the runtime.
+//! (`paxos/book/library/large.md#slow-commands-and-queries`). The groups share one worker per thread of the runtime.
 //!
 //! # The life of a write
 //!

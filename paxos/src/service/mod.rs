@@ -51,20 +51,8 @@
 //! # }
 //! ```
 //!
-//! # Without `paxos-server`
-//!
-//! With TLS, call `ServerConfig::with_tls` too. Either issue client certificates from a separate CA, or give
-//! `Security::tls` a host name that only node certificates contain. If you do neither, `accept_clients` fails.
-//!
-//! | task | how |
-//! |---|---|
-//! | add a node | On the new node, start the replica with `Origin::Join`, also after a restart. On any existing member, add the node as a learner with `Group::change_membership`, and call `Group::promote`, which waits until the node has caught up and makes it a voter. |
-//! | remove a node | Call `change_membership`. The node sees its removal in `Group::membership` and can exit. |
-//! | stop a node | `Node::shutdown` answers pending requests and transfers leadership. Killing the leader causes an election, but loses no acknowledged write. |
-//! | handle a failed disk or state machine | The group halts on that node. Await `Group::wait_halted` and exit with an error. |
-//!
-//! Snapshots are taken automatically, and the log entries that they cover are trimmed.
-//! `node::GroupStatus::snapshots_off` and an [alarm](crate::alarm) report when the log cannot be trimmed.
+//! `paxos/book/library/lower-level.md` shows how such a node is secured, stopped, added and removed.
+//! `node::GroupStatus::snapshots_off` and an [alarm](crate::alarm) report when its log cannot be trimmed.
 //!
 //! # Parts
 //!

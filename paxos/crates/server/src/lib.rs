@@ -151,6 +151,26 @@ pub struct Readme;
 pub struct Manual;
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../book/library/calls.md")]
+pub struct CallsManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/effects.md")]
+pub struct EffectsManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/versions.md")]
+pub struct VersionsManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/large.md")]
+pub struct LargeStatesManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/lower-level.md")]
+pub struct LowerLevelManual;
+
+#[cfg(doctest)]
 #[doc = include_str!("../../../book/library/server.md")]
 pub struct ServerManual;
 

@@ -84,7 +84,7 @@ impl<S: Service> Handle<S> {
 
     /// Like [`call`](Self::call), for a client that retries by itself, as over HTTP. While the service retains `key`, a repeat
     /// through any node gets the first reply, and another command with that key is [rejected](Error::is_key_reused). So every error is safe to retry.
-    /// With `None`, this is `call`. The limits are in `paxos/book/library/service.md#idempotency-keys`.
+    /// With `None`, this is `call`. The limits are in `paxos/book/library/calls.md#idempotency-keys`.
     pub fn call_with_key<K: Into<Option<IdempotencyKey>>>(
         &self,
         key: K,
