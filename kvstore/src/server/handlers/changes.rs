@@ -54,7 +54,7 @@ pub(super) fn xadd(_: Env<'_>, args: Args<'_>) -> Run {
 }
 
 /// Whether this is an `XGROUP` that would create a key with the name of a change stream, or give a consumer group the
-/// ID `0`, after which the engine detects no gap.
+/// ID `0`, after which the engine detects no gap before cluster version 9.
 pub(super) fn needs_position(args: Args<'_>) -> bool {
     is(args.get(0), "XGROUP")
         && is_stream_name(args.get(2))

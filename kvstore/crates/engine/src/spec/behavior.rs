@@ -99,6 +99,8 @@ pub(crate) struct Behavior {
     pub(crate) infers_steps: bool,
     /// While a step is pending, the IDs and delivery times of streams are dates.
     pub(crate) dates_streams: bool,
+    /// `XGROUP` gives a consumer group of a change stream a position instead of the ID `0`, after which no gap shows.
+    pub(crate) positions_change_consumers: bool,
 }
 
 const V1: Behavior = Behavior {
@@ -153,6 +155,7 @@ const V1: Behavior = Behavior {
     compacts_dumps: false,
     infers_steps: true,
     dates_streams: false,
+    positions_change_consumers: false,
 };
 
 const V2: Behavior = Behavior { has_ttl_options: true, has_only_strings: false, ..V1 };
@@ -234,6 +237,7 @@ const V9: Behavior = Behavior {
     rejects_unknown_idle_time: true,
     infers_steps: false,
     dates_streams: true,
+    positions_change_consumers: true,
     ..V8
 };
 

@@ -210,7 +210,11 @@ pub fn start(store: &Store, name: &[u8]) -> Option<String> {
     let pins = Pins::default();
     let stream =
         Stream::of(store.changes.stream.as_ref().filter(|it| it.record.key() == name)?.record.tables(&pins));
-    Some(Id::new(stream.metadata().last.millis(), trimmed(stream)).to_string())
+    Some(before_oldest(stream).to_string())
+}
+
+pub(crate) fn before_oldest(stream: Stream<'_>) -> Id {
+    Id::new(stream.metadata().last.millis(), trimmed(stream))
 }
 
 /// How far a consumer group is behind.

@@ -90,12 +90,14 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let stream = stream.unwrap_or_default();
     let last = stream.metadata().last;
     let found = stream.group(group);
+    let is_positioned = ctx.behavior().positions_change_consumers && ctx.store().changes.named(key).is_some();
+    let position = |id| if is_positioned && id == Id::MIN { changes::before_oldest(stream) } else { id };
     if name == "create" {
         // Each option may occur only once.
         if options > 3 {
             return Err(wrong_operands("XGROUP", &given));
         }
-        let id = if argument == b"$" { last } else { exact_id(argument, 0)? };
+        let id = if argument == b"$" { last } else { position(exact_id(argument, 0)?) };
         if found.is_some() {
             return Err(CommandError::GroupExists);
         }
@@ -112,7 +114,7 @@ fn xgroup(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     match name {
         "setid" if options > 2 => Err(wrong_operands("XGROUP", &given)),
         "setid" => {
-            let id = if argument == b"$" { last } else { any_id(argument, 0)? };
+            let id = if argument == b"$" { last } else { position(any_id(argument, 0)?) };
             ctx.update_stream(key, |writer| writer.set_group(group, &Group { last: id, read, ..found }))?;
             ctx.notify(Classes::STREAM, "xgroup-setid", key);
             reply_ok(reply)

@@ -196,6 +196,20 @@ fn a_group_gets_an_error_once_an_undelivered_or_unacknowledged_change_is_trimmed
 }
 
 #[test]
+fn a_group_that_starts_at_zero_misses_no_trimmed_change_silently() {
+    let mut replica = recording("*", 20_000);
+    run(
+        &mut replica,
+        "SET a 1; XGROUP CREATE @ created 0; XGROUP CREATE @ reset $; XGROUP SETID @ reset 0-0",
+    );
+    fill(&mut replica, 1_000);
+    for group in ["created", "reset"] {
+        assert_gap(&mut replica, &format!("XREADGROUP GROUP {group} c STREAMS @ >"), "after 1000000-0");
+    }
+    run(&mut replica, "XGROUP SETID @ reset 0; XREADGROUP GROUP reset c STREAMS @ >");
+}
+
+#[test]
 fn a_command_with_more_changes_than_are_retained_leaves_a_gap_in_bounded_memory() {
     let mut replica = recording("*", 20_000);
     run(&mut replica, "SET a 1");
