@@ -105,13 +105,17 @@ fn with_states(
     kept.map_err(|error| Cause::Values(config.data_dir.clone(), error))?
 }
 
-/// Gives the restored default user this node's password, if it has one.
+/// Gives the restored default user this node's password, if it has one. A new one replaces those of the backup, which may
+/// have been revoked since.
 fn admit_operator(config: &Config, states: &mut [Store]) {
     let password = &config.server.access.password.0;
     let Some(first) = states.first_mut().filter(|_| !password.is_empty()) else { return };
     let users = first.users().to_map();
     let Some(stored) = users.get(DEFAULT_USER) else { return };
     let mut user = User::from_stored(&TABLE.catalog, DEFAULT_USER, stored);
+    if !user.has_password(password) {
+        let _ = user.apply("resetpass");
+    }
     user.admit_operator(password);
     if user.to_stored() != *stored {
         first.restore_users([(DEFAULT_USER.into(), user.to_stored())].into());

@@ -102,7 +102,7 @@ fn only_a_changed_file_gives_the_default_user_its_password() {
 
 #[test]
 fn a_restore_gives_the_default_user_the_password_of_the_new_cluster() {
-    for rules in ["nopass", "off >lost"] {
+    for rules in ["nopass", "off >lost", ">lost"] {
         let old = Cluster::start(1, &[]);
         let mut admin = Client::of_node(old.resp[0]);
         for line in
@@ -121,6 +121,7 @@ fn a_restore_gives_the_default_user_the_password_of_the_new_cluster() {
         for node in 1..=3 {
             assert_eq!(execute(&restored, node, "given", "INCR n").say("GET card"), r#"$4 "4111""#);
             assert!(Client::of_node(restored.resp[node - 1]).say("GET card").starts_with("-NOAUTH"));
+            assert!(Client::of_node(restored.resp[node - 1]).say("AUTH lost").starts_with("-WRONGPASS"));
         }
     }
 }
