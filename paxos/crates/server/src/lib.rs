@@ -75,8 +75,6 @@
 // | `server`, `cli` | the builder, and the command line |
 // | `internal` | what only `kvstore` uses |
 
-#![forbid(unsafe_code)]
-
 pub mod admin;
 mod archive;
 pub mod backup;

@@ -73,7 +73,7 @@ pub(super) struct ServeFlags {
     #[arg(long, env = "PROGRAM_LISTEN", value_name = "HOST:PORT")]
     listen: Option<String>,
     /// The memory for the requests and responses of those routes. Beyond it, calls are refused. The node needs
-    /// about seven times as much
+    /// about five times as much
     #[arg(long, env = "PROGRAM_CLIENT_MEMORY_MIB", value_name = "MIB", default_value_t = DEFAULT_CLIENT_MEMORY_MIB)]
     client_memory_mib: u32,
     /// The listener for administration, the web page, /metrics, /livez, /readyz and /trafficz [default: 127.0.0.1:7201, or

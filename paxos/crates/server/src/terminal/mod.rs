@@ -3,6 +3,8 @@
 //! Unlike `println!`, nothing here panics if the reader has exited. [`cli::main`](crate::cli::main) reports a failed
 //! write in the exit status.
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod arenas;
 mod input;
 mod new_file;
 mod output;

@@ -11,6 +11,8 @@ pub fn block_on(work: impl Future<Output = Result>) -> Result {
 
 /// One thread is best on few cores, where hand-offs between threads cost more than they gain.
 pub(crate) fn block_on_threads(name: &str, threads: usize, work: impl Future<Output = Result>) -> Result {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    super::arenas::limit_to_cores();
     let mut runtime = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let runtime = runtime.worker_threads(threads).thread_name(name);
     // Commands run on any thread, so all get the main thread's usual stack size.

@@ -19,6 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{holder::Holder, port::Budget};
 
+/// Each connection may have a watch and another call, however many the port has.
+const FREE_CALLS: usize = 2;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
     /// A response can be abandoned only with its connection.
@@ -77,7 +80,7 @@ impl Client {
 
     pub(super) fn may_begin(&self) -> bool {
         let open = self.open.load(Relaxed);
-        open == 0 || self.budget.calls.allows(self.budget.max_calls(), open, 1)
+        open < FREE_CALLS || self.budget.calls.allows(self.budget.max_calls(), open, 1)
     }
 
     /// Returns the id with which to [`finish`](Self::finish) it.

@@ -14,7 +14,7 @@ use crate::net::incidents::Incidents;
 
 /// The budget allows one call for this many bytes. Calls are counted apart from their bytes, so that quiet
 /// watches, which never end, leave all bytes to the others.
-const BYTES_PER_CALL: usize = 8 << 10;
+const BYTES_PER_CALL: usize = 16 << 10;
 
 pub(crate) struct Budget {
     pub(super) limit: usize,

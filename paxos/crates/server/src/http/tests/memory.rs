@@ -110,7 +110,7 @@ async fn calls_are_counted_and_another_client_still_gets_in() {
     let (port, _) = small().await;
     let hog = port.connect().await;
     hog.call("/echo").await;
-    let watches = join_all((0..2_100).map(|_| hog.call("/watch"))).await;
+    let watches = join_all((0..1_076).map(|_| hog.call("/watch"))).await;
     let refused = watches.iter().filter_map(|it| it.headers().get("grpc-status")).filter(|it| *it == "8");
     assert!((52..=53).contains(&refused.count()));
     let other = port.connect().await;
