@@ -17,11 +17,10 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use paxos::internal::service::holding_results;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
-    budget::{Call, Chunk, Meter, Protocol},
+    budget::{Call, Chunk, Meter, Protocol, in_turns},
     ending::{self, Cause, LINGER},
     preface::Peeked,
     session::{CLOSE_TIMEOUT, MAX_HEADER_BYTES, MAX_IDLE, Session},
@@ -34,6 +33,7 @@ pub(super) async fn serve(
 ) -> hyper::Result<()> {
     let client = clients.add(peer, Protocol::Http1, ticket);
     let disconnect = client.disconnect.clone();
+    let budget = Arc::clone(&client.budget);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
         respond(Arc::clone(&site), Call::begin(&client, &request), request)
@@ -45,7 +45,7 @@ pub(super) async fn serve(
     let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service).with_upgrades());
     tokio::select! {
         biased;
-        ended = poll_fn(|context| holding_results(|| connection.as_mut().poll(context))) => ended,
+        ended = in_turns(&budget, connection.as_mut()) => ended,
         () = disconnect.cancelled() => Ok(()),
         grace = closer => {
             connection.as_mut().graceful_shutdown();

@@ -30,7 +30,7 @@ pub(crate) enum Protocol {
 }
 
 pub(crate) struct Client {
-    pub(super) budget: Arc<Budget>,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) peer: SocketAddr,
     pub(super) protocol: Protocol,
     ticket: Ticket,

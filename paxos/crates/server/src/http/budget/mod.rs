@@ -18,8 +18,11 @@ mod holder;
 mod meter;
 mod port;
 mod shedding;
+mod turns;
 
 pub(crate) use self::port::Budget;
-pub(super) use self::{call::Call, chunk::Chunk, client::Protocol, meter::Meter, shedding::Clients};
+pub(super) use self::{
+    call::Call, chunk::Chunk, client::Protocol, meter::Meter, shedding::Clients, turns::in_turns,
+};
 #[cfg(feature = "http2")]
 pub(super) use self::{call::FREE_BYTES, client::Client, holder::Holder};

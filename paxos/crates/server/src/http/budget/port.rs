@@ -8,7 +8,10 @@ use std::{
     },
 };
 
-use tokio::sync::Notify;
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, Semaphore},
+};
 
 use crate::net::incidents::Incidents;
 
@@ -26,6 +29,8 @@ pub(crate) struct Budget {
     pub(super) has_oversize_call: AtomicBool,
     /// Notified while the port [is tight](Self::is_tight).
     pub(super) tightened: Notify,
+    /// One per thread of the runtime; see [`in_turns`](super::in_turns).
+    pub(super) turns: Semaphore,
     incidents: Arc<Incidents>,
     /// The end of an alarm's text.
     advice: &'static str,
@@ -75,6 +80,7 @@ impl Budget {
             deferred: 0.into(),
             has_oversize_call: false.into(),
             tightened: Notify::new(),
+            turns: Semaphore::new(Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers())),
             incidents,
             advice,
         })
@@ -90,6 +96,10 @@ impl Budget {
 
     pub(super) const fn max_calls(&self) -> usize {
         self.limit / BYTES_PER_CALL
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.held() > self.limit / 4
     }
 
     pub(super) fn is_tight(&self) -> bool {

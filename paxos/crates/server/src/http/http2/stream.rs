@@ -24,13 +24,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use h2::{Reason, RecvStream, SendStream, server::SendResponse};
 use hyper::body::{Body as _, Frame};
-use paxos::internal::service::holding_results;
 use tokio::{task::coop::consume_budget, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::inbox::Inbox;
 use crate::http::{
-    budget::{Call, Chunk, Client, FREE_BYTES, Meter},
+    budget::{Call, Chunk, Client, FREE_BYTES, Meter, in_turns},
     ending::{self, Cause, LINGER},
     grpc,
     site::Site,
@@ -87,8 +86,7 @@ pub(super) async fn serve(
     };
     let (inbox, body) = Inbox::open(source, meter, length);
     let mut stream = Stream { shared: &shared, call: &call, inbox, is_grpc };
-    let mut run = pin!(stream.run(Request::from_parts(head, body), responder));
-    poll_fn(|context| holding_results(|| run.as_mut().poll(context))).await;
+    in_turns(&shared.client.budget, pin!(stream.run(Request::from_parts(head, body), responder))).await;
 }
 
 impl Stream<'_> {
