@@ -538,6 +538,11 @@ impl Group {
         self.0.in_sync(&self.status_without_digest().await, max_lag_slots)
     }
 
+    /// See [`Guard::last_command`](crate::host::poison::Guard::last_command).
+    pub(crate) fn last_command(&self) -> [u64; 3] {
+        self.0.guard.last_command()
+    }
+
     /// Whether the group's pending log writes on this node, or a read of its log, have made no progress for two
     /// election timeouts, or for one second if that is longer. The disk hangs or is full. The node then transfers its
     /// leadership if the other voters form a quorum, and recovers by itself when the disk does.

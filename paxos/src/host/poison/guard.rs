@@ -175,6 +175,12 @@ impl Guard {
         })
     }
 
+    /// Changes with each command that the machine [tracks](ApplyCommand::track), so it shows the progress within a run.
+    pub(crate) fn last_command(&self) -> [u64; 3] {
+        let [_, id @ ..] = &self.executing;
+        id.each_ref().map(|word| word.load(Relaxed))
+    }
+
     pub(crate) fn set_witness(&self) {
         lock(&self.state).is_witness = true;
     }

@@ -20,6 +20,7 @@ use tokio::{
 use super::{
     evaluations::{Evaluated, Evaluations, SharedRead},
     intake::Intake,
+    progress::Progress,
 };
 use crate::{
     error::ReadError,
@@ -182,12 +183,11 @@ pub(super) async fn attend(
         loop {
             watchers.demand.notified().await;
             group.await_commits(&liveness, true);
-            let mut before = (Slot::ZERO, Slot::ZERO);
+            let mut progress = Progress::default();
             loop {
                 sleep(CHECK_INTERVAL).await;
                 let sync = group.in_sync(u64::MAX).await;
-                let (applied, known) = core::mem::replace(&mut before, (sync.applied, sync.known));
-                if !sync.in_sync || (sync.applied == applied && applied < known) {
+                if progress.is_stuck(sync.applied, sync.known, group.last_command()) || !sync.in_sync {
                     watchers.reset();
                 }
                 if !is_awaited() {

@@ -8,6 +8,7 @@ mod key_monitor;
 mod leading;
 mod local;
 mod outages;
+mod progress;
 mod streak;
 
 use std::{
