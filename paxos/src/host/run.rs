@@ -17,6 +17,8 @@ use crate::{
 /// The number of commands at which a run is full. Entries are never split. A large backlog becomes several
 /// runs, so that other work can happen between them.
 const RUN_COMMANDS: usize = 256;
+/// Likewise their size. Large commands often have large replies, which a machine holds until the run ends.
+const RUN_BYTES: usize = 16 << 20;
 
 /// The memory overhead of a pending command, excluding its payload.
 pub(super) const COMMAND_BYTES: usize = size_of::<ApplyCommand>() + size_of::<Option<Token>>();
@@ -49,7 +51,7 @@ pub(crate) struct Applied {
 
 impl Run {
     pub(super) const fn is_full(&self) -> bool {
-        self.commands.len() >= RUN_COMMANDS
+        self.commands.len() >= RUN_COMMANDS || self.bytes >= RUN_BYTES
     }
 
     /// The memory that the commands take.

@@ -63,8 +63,8 @@ impl Quota {
         if count.is_power_of_two() {
             tracing::warn!(
                 count,
-                "a command was executed, but its reply was discarded, because the replies in memory may take \
-                 only {} MiB; await each call, and return large results from queries",
+                "this node has discarded a reply, because a burst of them may take only {} MiB. The command was \
+                 executed, but a call or a retry through this node fails; return large results from queries",
                 self.limit >> 20
             );
         }

@@ -36,6 +36,8 @@ const MAGIC: [u8; 4] = *b"PSVK";
 const RECORD_BYTES: usize = 200;
 /// Beyond this, the replies of the keys that expire first are dropped.
 const MAX_REPLY_BYTES: usize = 256 << 20;
+/// A larger reply counts four times, so that a few hundred requests cannot occupy all of that.
+const LARGE_REPLY_BYTES: usize = 64 << 10;
 /// A snapshot copies about this much at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Keeps a hash apart from the CBOR tags that have a meaning.
@@ -76,8 +78,12 @@ impl Record {
     }
 
     fn take_reply(&self) -> usize {
-        lock(&self.reply).take().map_or(0, |reply| reply.len())
+        lock(&self.reply).take().map_or(0, |reply| weight(&reply))
     }
+}
+
+const fn weight(reply: &[u8]) -> usize {
+    if reply.len() > LARGE_REPLY_BYTES { 4 * reply.len() } else { reply.len() }
 }
 
 fn bytes_hash(keyed: &Keyed<'_>) -> u64 {
@@ -197,7 +203,7 @@ impl Keys {
     /// Likewise for a first call whose reply is at hand.
     pub(crate) fn keep(&mut self, record: &Record, reply: ByteBuf) {
         if self.by_expiry.contains_key(&record.expiry) {
-            self.reply_bytes += reply.len();
+            self.reply_bytes += weight(&reply);
             self.with_reply.insert(record.expiry);
         }
         *lock(&record.reply) = Some(reply);
@@ -222,7 +228,7 @@ impl Keys {
             self.released.extend(record.origin);
             self.key_bytes -= RECORD_BYTES + record.key.len();
             lock(&self.usage).remove(record.expiry.0, RECORD_BYTES + record.key.len());
-            self.reply_bytes -= lock(&record.reply).as_ref().map_or(0, |reply| reply.len());
+            self.reply_bytes -= lock(&record.reply).as_ref().map_or(0, |reply| weight(reply));
             self.digest ^= record.hash(self.postponed_ms);
         }
     }
@@ -293,7 +299,7 @@ mod tests {
 
     use super::*;
 
-    fn call(keys: &mut Keys, key: u8, time_ms: u64, reply: &'static str) -> bytes::Bytes {
+    fn call(keys: &mut Keys, key: u8, time_ms: u64, reply: &str) -> bytes::Bytes {
         let keyed = Keyed { key: &[key], digest: 0, retention_ms: 10, command: &[] };
         let admission = keys.admit(&keyed, (Slot(key.into()), ProposalId::default()), time_ms, |_| false);
         keys.complete(admission, || Some(reply.into())).into()
@@ -414,6 +420,16 @@ mod tests {
                 .map(|(key, time_ms)| call(&mut keys, key, time_ms, "again"));
             assert_eq!(replies, ["first", "again", "second", "again"]);
         }
+    }
+
+    #[test]
+    fn a_large_reply_counts_four_times_until_it_expires() {
+        let mut keys = Keys::default();
+        call(&mut keys, 1, 0, &"x".repeat(LARGE_REPLY_BYTES));
+        call(&mut keys, 2, 0, &"x".repeat(LARGE_REPLY_BYTES + 1));
+        assert_eq!(keys.reply_bytes, 5 * LARGE_REPLY_BYTES + 4);
+        keys.expire(u64::MAX);
+        assert_eq!(keys.reply_bytes, 0);
     }
 
     #[test]
