@@ -17,6 +17,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use paxos::internal::service::holding_results;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
@@ -33,7 +34,6 @@ pub(super) async fn serve(
 ) -> hyper::Result<()> {
     let client = clients.add(peer, Protocol::Http1, ticket);
     let disconnect = client.disconnect.clone();
-    let budget = Arc::clone(&client.budget);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
         respond(Arc::clone(&site), Call::begin(&client, &request), request)
@@ -45,7 +45,7 @@ pub(super) async fn serve(
     let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service).with_upgrades());
     tokio::select! {
         biased;
-        ended = in_turns(&budget, connection.as_mut()) => ended,
+        ended = poll_fn(|context| holding_results(|| connection.as_mut().poll(context))) => ended,
         () = disconnect.cancelled() => Ok(()),
         grace = closer => {
             connection.as_mut().graceful_shutdown();
@@ -67,7 +67,9 @@ async fn respond(
         let meter = Meter::plain(Arc::clone(&call), body.size_hint().lower());
         Body::new(Upload { body: Some(body), meter })
     });
-    let mut handler = pin!(site.respond(request));
+    let handler = pin!(site.respond(request));
+    let client = Arc::clone(&call.client);
+    let mut handler = pin!(in_turns(&client.budget, handler));
     let response = poll_fn(|context| {
         call.register(context.waker());
         if call.has_ended() { Poll::Ready(None) } else { handler.as_mut().poll(context).map(Some) }

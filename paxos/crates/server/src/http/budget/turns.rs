@@ -5,13 +5,14 @@
 
 use std::{future::poll_fn, pin::Pin, task::ready};
 
-use paxos::internal::service::holding_results;
 use tokio::task::yield_now;
 
 use super::port::Budget;
 
-/// Runs the task of a call. While the port is busy, each thread looks for other work before it polls the next such task.
-pub(crate) async fn in_turns<F: Future>(budget: &Budget, mut task: Pin<&mut F>) -> F::Output {
+/// Runs the handler of a call. While the port is busy, each thread looks for other work before it polls the next handler.
+///
+/// The rest of a call must not wait for its turn, because that charges what has arrived.
+pub(crate) async fn in_turns<F: Future>(budget: &Budget, mut handler: Pin<&mut F>) -> F::Output {
     let mut turn = None;
     poll_fn(|context| {
         if turn.is_none() && budget.is_busy() {
@@ -26,7 +27,7 @@ pub(crate) async fn in_turns<F: Future>(budget: &Budget, mut task: Pin<&mut F>) 
             None => None,
         };
         turn = None;
-        holding_results(|| task.as_mut().poll(context))
+        handler.as_mut().poll(context)
     })
     .await
 }

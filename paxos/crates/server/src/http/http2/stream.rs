@@ -24,6 +24,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use h2::{Reason, RecvStream, SendStream, server::SendResponse};
 use hyper::body::{Body as _, Frame};
+use paxos::internal::service::holding_results;
 use tokio::{task::coop::consume_budget, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -86,7 +87,8 @@ pub(super) async fn serve(
     };
     let (inbox, body) = Inbox::open(source, meter, length);
     let mut stream = Stream { shared: &shared, call: &call, inbox, is_grpc };
-    in_turns(&shared.client.budget, pin!(stream.run(Request::from_parts(head, body), responder))).await;
+    let mut run = pin!(stream.run(Request::from_parts(head, body), responder));
+    poll_fn(|context| holding_results(|| run.as_mut().poll(context))).await;
 }
 
 impl Stream<'_> {
@@ -146,7 +148,8 @@ impl Stream<'_> {
         responder: &mut SendResponse<Chunk>,
     ) -> Result<Response, Stop> {
         let shared = self.shared;
-        let mut handler = pin!(shared.site.respond(request));
+        let handler = pin!(shared.site.respond(request));
+        let mut handler = pin!(in_turns(&shared.client.budget, handler));
         poll_fn(|context| {
             let mut checked = self.check(context);
             if checked.is_ok() && self.is_interrupted() && self.inbox.is_awaited() {
