@@ -6,12 +6,12 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tracing::Span;
 
-use super::{admission::Weight, results::Charged, trace::Trace};
+use super::{admission::Weight, trace::Trace};
 use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{self, Commands, Query, Read},
     snapshot::SnapshotError,
-    support::quota::Quota,
+    support::quota::{Claim, FREE_BYTES, Quota},
     types::{Membership, NodeId, Slot, Time},
 };
 
@@ -100,6 +100,25 @@ impl Reply {
                 drop(batch.reply.send(batch.parts.into_iter().map(outcome).collect()));
             }
         }
+    }
+}
+
+/// An answer, as it waits for its caller.
+pub(crate) enum Charged {
+    Kept { answer: Bytes, _claim: Option<Claim> },
+    Discarded { bytes: usize },
+}
+
+impl Charged {
+    #[inline]
+    fn new(answer: Bytes, quota: &Arc<Quota>) -> Self {
+        let bytes = answer.len();
+        if bytes <= FREE_BYTES {
+            return Self::Kept { answer, _claim: None };
+        }
+        quota
+            .claim(bytes)
+            .map_or(Self::Discarded { bytes }, |claim| Self::Kept { answer, _claim: Some(claim) })
     }
 }
 

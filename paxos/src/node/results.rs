@@ -8,11 +8,12 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Group, request::ReadReply};
+pub(crate) use super::request::Charged;
+use super::{group::Group, request::ReadReply};
 use crate::{
     error::ReadError,
     host::{Query, Read},
-    support::quota::{Claim, FREE_BYTES, Quota},
+    support::quota::Quota,
     types::{NodeId, ProposalId},
 };
 
@@ -44,25 +45,6 @@ impl ResultQuotas {
     #[inline]
     pub(crate) fn for_reply_to(&self, command: ProposalId) -> &Arc<Quota> {
         if Some(command.node) == self.node { &self.own_replies } else { &self.other_replies }
-    }
-}
-
-/// An answer, as it waits for its caller.
-pub(crate) enum Charged {
-    Kept { answer: Bytes, _claim: Option<Claim> },
-    Discarded { bytes: usize },
-}
-
-impl Charged {
-    #[inline]
-    pub(super) fn new(answer: Bytes, quota: &Arc<Quota>) -> Self {
-        let bytes = answer.len();
-        if bytes <= FREE_BYTES {
-            return Self::Kept { answer, _claim: None };
-        }
-        quota
-            .claim(bytes)
-            .map_or(Self::Discarded { bytes }, |claim| Self::Kept { answer, _claim: Some(claim) })
     }
 }
 
