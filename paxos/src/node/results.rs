@@ -21,30 +21,24 @@ use crate::{
 const MAX_WAIT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// They are apart, so that neither queries nor the clients of other nodes can cost a caller its reply.
+/// They are apart, so that queries cannot cost a caller its reply.
 #[derive(Debug)]
 pub(crate) struct ResultQuotas {
     node: Option<NodeId>,
-    own_replies: Arc<Quota>,
-    /// Only a retry or a feed can ask for these. They count until their run ends.
-    other_replies: Arc<Quota>,
+    replies: Arc<Quota>,
     pub(crate) answers: Arc<Quota>,
 }
 
 impl ResultQuotas {
     /// `None` for a machine that runs in no node.
     pub(crate) fn new(node: Option<NodeId>) -> Arc<Self> {
-        Arc::new(Self {
-            node,
-            own_replies: Quota::new(128 << 20),
-            other_replies: Quota::new(64 << 20),
-            answers: Quota::new(64 << 20),
-        })
+        Arc::new(Self { node, replies: Quota::new(128 << 20), answers: Quota::new(64 << 20) })
     }
 
+    /// `None` if the caller is not on this node.
     #[inline]
-    pub(crate) fn for_reply_to(&self, command: ProposalId) -> &Arc<Quota> {
-        if Some(command.node) == self.node { &self.own_replies } else { &self.other_replies }
+    pub(crate) fn for_reply_to(&self, command: ProposalId) -> Option<&Arc<Quota>> {
+        (Some(command.node) == self.node).then_some(&self.replies)
     }
 }
 

@@ -128,7 +128,8 @@ impl Record {
         for (command, reply) in commands.iter().zip(replies).filter(|(command, _)| Some(command.slot) > last)
         {
             self.log.push(command.clone());
-            self.replies.push(reply.clone());
+            // The original counts against the node's memory for replies.
+            self.replies.push(Bytes::copy_from_slice(reply));
             self.spent -= BUDGET_PER_COMMAND;
         }
         if self.spent > BUDGET {
@@ -216,6 +217,9 @@ fn different_replies(one: &Bytes, other: &Bytes) -> Option<[Bytes; 2]> {
     let [Some(Answer::Reply(one)), Some(Answer::Reply(other))] = [one, other].map(Answer::decode) else {
         return None;
     };
+    if typed::is_lost(&one) || typed::is_lost(&other) {
+        return None;
+    }
     let digest = |reply: &[u8]| typed::digest(&ciborium::from_reader::<ciborium::Value, _>(reply).ok()?);
     (one != other && digest(&one) != digest(&other)).then_some([one, other])
 }

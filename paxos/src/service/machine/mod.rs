@@ -62,13 +62,15 @@ use crate::{
         ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
         QueryError, SnapshotSource, StateMachine, interpreter::Interpreter, replies::Replies,
     },
-    support::{splitmix::mix, unwind::lock},
+    support::{quota::Quota, splitmix::mix, unwind::lock},
     typed::{
         Service, Typed, TypedStateMachine, call::Call, context, decode_command, encode_command, fingerprint,
         is_executed, is_lost,
     },
     types::{ProposalId, Slot},
 };
+
+const RUN_REPLY_BYTES: usize = 64 << 20;
 
 /// The state of the service `S` on one node, for [`Replica::start`](super::Replica::start).
 ///
@@ -79,6 +81,8 @@ pub struct Machine<S> {
     /// Those of the current run.
     replies: Replies,
     quotas: Arc<ResultQuotas>,
+    /// For the replies of one run to the callers of other nodes. Only a retry or a feed can ask for those.
+    run_quota: Arc<Quota>,
     state: State,
     keys: Keys,
     pipelines: Pipelines,
@@ -147,6 +151,7 @@ impl<S: Service> Machine<S> {
             executor,
             replies: Replies::default(),
             quotas: ResultQuotas::new(None),
+            run_quota: Quota::new(RUN_REPLY_BYTES),
             state: State::default(),
             keys,
             pipelines: Pipelines::default(),
@@ -186,6 +191,7 @@ impl<S: Service> Machine<S> {
         &mut self,
         Chosen { upto, commands }: Chosen<'a>,
         quotas: &'a ResultQuotas,
+        run_quota: &'a Arc<Quota>,
     ) -> Result<Run<'a>, MachineError> {
         let skipped = scope::skipped();
         if skipped.iter().any(|command| Entry::parse(&command.payload).is_timer()) {
@@ -226,7 +232,7 @@ impl<S: Service> Machine<S> {
                 payload,
                 keeps_reply,
                 stamp: seed.map(|seed| run.state.stamp_with(seed)),
-                quota: Some(quotas.for_reply_to(logged.id)),
+                quota: Some(quotas.for_reply_to(logged.id).unwrap_or(run_quota)),
             });
         }
         Ok(run)
@@ -498,7 +504,12 @@ impl<S: Service> StateMachine for Machine<S> {
 
     fn apply(&mut self, chosen: Chosen<'_>, answers: &mut Vec<Bytes>) -> Result<(), MachineError> {
         let quotas = self.quotas.clone();
-        let mut run = self.admit(chosen, &quotas)?;
+        // Whoever has applied the last run may keep its replies.
+        if Arc::strong_count(&self.run_quota) > 1 {
+            self.run_quota = Quota::new(RUN_REPLY_BYTES);
+        }
+        let run_quota = self.run_quota.clone();
+        let mut run = self.admit(chosen, &quotas, &run_quota)?;
         let (executed, changed) = context::collect_changes(|| self.execute(&run));
         let new = executed?;
         let before = self.history.last();

@@ -388,11 +388,11 @@ mod tests {
                 Ok(())
             }
         }
-        let reply = "x".repeat(100_000).leak();
+        let reply = &"x".repeat(100_000);
         let mut keys = Keys::default();
         (0..20).for_each(|key| _ = call(&mut keys, key, 0, reply));
         keys.freeze().write(&mut Bounded).unwrap();
-        assert_eq!(through_snapshot(&keys).reply_bytes, 2_000_000);
+        assert_eq!(through_snapshot(&keys).reply_bytes, 20 * weight(reply.as_bytes()));
     }
 
     #[test]
