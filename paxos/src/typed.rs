@@ -315,10 +315,10 @@ pub(crate) fn is_executed(reply: &[u8]) -> bool {
     reply.starts_with(OK)
 }
 
-/// Whether a reply says only that the service has executed the command.
+/// Whether this stands for a reply that the node could not hold.
 #[cfg(feature = "runtime")]
-pub(crate) fn is_lost(reply: &[u8]) -> bool {
-    reply.starts_with(b"\xa1\x64Lost")
+pub(crate) fn is_discarded(reply: &[u8]) -> bool {
+    reply.starts_with(b"\xa1\x64Lost") && discarded_reply() == reply
 }
 
 #[cold]

@@ -217,7 +217,7 @@ fn different_replies(one: &Bytes, other: &Bytes) -> Option<[Bytes; 2]> {
     let [Some(Answer::Reply(one)), Some(Answer::Reply(other))] = [one, other].map(Answer::decode) else {
         return None;
     };
-    if typed::is_lost(&one) || typed::is_lost(&other) {
+    if typed::is_discarded(&one) || typed::is_discarded(&other) {
         return None;
     }
     let digest = |reply: &[u8]| typed::digest(&ciborium::from_reader::<ciborium::Value, _>(reply).ok()?);

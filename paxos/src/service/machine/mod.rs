@@ -65,7 +65,7 @@ use crate::{
     support::{quota::Quota, splitmix::mix, unwind::lock},
     typed::{
         Service, Typed, TypedStateMachine, call::Call, context, decode_command, encode_command, fingerprint,
-        is_executed, is_lost,
+        is_discarded, is_executed,
     },
     types::{ProposalId, Slot},
 };
@@ -313,7 +313,7 @@ impl<S: Service> Machine<S> {
             let ProposalId { node, incarnation, sequence } = call.logged.id;
             let sequence = if planted::is(Bug::BatchHasOneFeedPosition) { 0 } else { sequence };
             let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
-            let reply = reply.filter(|reply| !is_lost(reply));
+            let reply = reply.filter(|reply| !is_discarded(reply));
             self.history.add((call.logged.slot, id), &command, reply, S::FEED_BYTES);
             if !run.pipelined.is_empty() {
                 recorded.push((index, self.history.last()));

@@ -28,7 +28,7 @@ use crate::{
         proposer::Outcome,
         wire::{self, Answer, Command, SessionId},
     },
-    typed::{is_lost, is_undecoded},
+    typed::{self, is_undecoded},
 };
 
 /// Each byte of commands extends an attempt by this much, which allows for 2 Mbit/s.
@@ -550,7 +550,7 @@ fn span_id(call: &Call) -> Option<tracing::Id> {
 
 /// Its size says nothing about that of the reply.
 fn is_discarded(answer: &[u8]) -> bool {
-    answer.strip_prefix(&[Answer::REPLY]).is_some_and(is_lost)
+    answer.strip_prefix(&[Answer::REPLY]).is_some_and(typed::is_discarded)
 }
 
 fn is_final(error: &ProposeError) -> bool {
