@@ -272,6 +272,43 @@ fn two_nodes_of_three_that_start_without_their_disks_wait_and_say_for_whom() {
     reads(&cluster, 1, "before");
 }
 
+#[test]
+fn all_initial_members_that_start_without_their_disks_wait_for_a_later_member() {
+    let mut cluster = Cluster::start(3, &["--groups", "2"]);
+    write(&cluster, 1, "before");
+    let later = cluster.join_node();
+    reads(&cluster, later, "before");
+    records_disks(&cluster, later, 4);
+    // On a busy machine, the later member may come too late.
+    let mut disks = Vec::new();
+    eventually("the empty nodes wait", || {
+        (1..=3).for_each(|node| cluster.kill(node));
+        let aside = tempfile::tempdir_in(cluster.directory.path()).expect("a directory");
+        for node in 1..=3 {
+            std::fs::rename(cluster.data_dir(node), aside.path().join(node.to_string())).expect("a move");
+            cluster.start_node(node);
+        }
+        disks.push(aside);
+        let warning = format!("starts no cluster, because node {later} belongs to one");
+        eventually("a decision", || {
+            let status = cluster.status(1).map_err(|error| error.to_string())?;
+            match (status["alarms"].to_string().contains(&warning), status["groups"][0]["leader"].is_null()) {
+                (false, true) => Err(status.to_string()),
+                (waits, _) => Ok(waits.then_some(()).ok_or("they have bootstrapped")),
+            }
+        })
+    });
+    assert!(redis::cmd("SET").arg("after").arg(1).exec(&mut cluster.connect(1)).is_err());
+
+    for node in 1..=3 {
+        cluster.kill(node);
+        std::fs::remove_dir_all(cluster.data_dir(node)).expect("the directory is removed");
+        std::fs::rename(disks[0].path().join(node.to_string()), cluster.data_dir(node)).expect("a disk");
+    }
+    (1..=3).for_each(|node| cluster.start_node(node));
+    reads(&cluster, 1, "before");
+}
+
 /// Moves the data directory of a stopped node away.
 fn unmount(cluster: &Cluster, node: usize) {
     let directory = cluster.data_dir(node);

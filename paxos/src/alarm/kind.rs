@@ -116,7 +116,7 @@ kinds! {
     DuplicateNode = "duplicate_node", Warning;
     /// A node of another bootstrap, or with an unknown disk, contacts this one.
     Stranger = "stranger", Warning;
-    /// An empty replica waits for an initial member, or for its data from a former peer.
+    /// An empty replica waits for an initial member, or a former peer remembers it.
     AbsentMember = "absent_member", Warning;
     /// This machine's clock differs from the majority's.
     ClockWrong = "clock_wrong", Warning;

@@ -292,6 +292,9 @@ impl<C> Host<C> {
             Event::Done(done) => parts.finish_job(cx, done)?,
             Event::Connected(peer) => {
                 cx.group.guard.gate.forget(peer);
+                if let Some(screen) = &mut parts.screen {
+                    screen.first_election.on_contact(cx.replica, cx.now, peer);
+                }
                 cx.step(Input::Connected(peer));
                 if cx.group.membership.member(peer).is_some() {
                     parts.standby.announce(cx, &parts.repair, &[peer], true);

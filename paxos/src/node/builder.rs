@@ -108,7 +108,8 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     /// - After [`add_group`](Node::add_group), the first election always waits for an initial member that is
     ///   connected, because it may still be loading the group's data. By default, a node that is a member of another
     ///   group waits one election timeout.
-    /// - Once one group of a sole initial member has found its former peers, no other group bootstraps.
+    /// - Several empty initial members wait about a second for members that were added later, as a sole one does,
+    ///   and do not bootstrap if one remembers them. That holds for all groups once one has found such a member.
     /// - After [`join_group`](Node::join_group), the node joins only a group whose member its
     ///   [`discovery`](Self::discovery) has found, and none without a discovery. By default it joins the first
     ///   that contacts it, which may be another cluster that still lists this node's address.

@@ -4,15 +4,18 @@
 //!
 //! | initial voters | the first election |
 //! |---|---|
-//! | several | waits until each has reported whether it has data |
+//! | several | waits until each has reported whether it has data, and on a strict node for former peers too |
 //! | this node alone | waits a moment for *former peers*: nodes whose membership lists a disk with this node's id, at this node's address |
 //!
 //! A voter that is down is not awaited once the cluster is known to exist with this disk: a membership of any of the
 //! node's groups lists it, or a leader has written the first entry. Either took an election that awaited every voter,
 //! and from then on a minority may fail.
 //!
-//! A former peer that comes in time leads the replica back to its group. A later one halts it, since its data then
+//! A former peer that comes in time leads a sole member back to its group. A later one halts it, since its data then
 //! belongs to a second bootstrap. The former peers are not affected.
+//!
+//! Of several initial voters, a former peer only prevents the first election. It cannot lead them back, because they
+//! obey only each other, and a later one halts nothing, because a forgotten node must not stop a healthy cluster.
 
 use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 use core::{
@@ -26,7 +29,8 @@ use crate::{
     types::{Identity, Member, Membership, NodeId, Slot, Time},
 };
 
-/// A sole initial member waits this many election timeouts from the start of its node, but at most [`MAX_GRACE`].
+/// A replica waits this many election timeouts for former peers: from the start of its node, but at most
+/// [`MAX_GRACE`], and again from the first contact with a node that may be one.
 const GRACE_TIMEOUTS: u32 = 3;
 /// The built-in transport dials a missing peer at least once per second.
 const MAX_GRACE: Duration = Duration::from_millis(1200);
@@ -50,7 +54,7 @@ impl DiskHistory {
 /// What a membership with this node's id means to a sole initial member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// The sender is no former peer, or that does not matter.
+    /// The sender is no former peer, or this is not a sole member.
     Unrelated,
     /// The replica is empty, and belongs to the sender's group.
     InTime,
@@ -66,9 +70,11 @@ pub(crate) struct FirstElection {
     election_timeout: Duration,
     history: Arc<DiskHistory>,
     added_at: Time,
-    /// This node's address, if the group was added with no other voter and without an identity.
-    sole_address: Option<String>,
-    /// Until when a sole initial member waits for former peers. `None` afterwards.
+    /// This node's address in the initial membership, if the replica waits for former peers.
+    first_address: Option<String>,
+    /// The group was added with no other voter.
+    is_sole: bool,
+    /// Until when the replica waits for former peers. `None` afterwards.
     grace: Option<Time>,
     has_extended_grace: bool,
     former_peer: Option<NodeId>,
@@ -90,11 +96,12 @@ impl FirstElection {
         history: Arc<DiskHistory>,
         now: Time,
     ) -> Self {
+        let is_sole = initial.voters().eq([own.node]);
         // `bootstrap_group` sets the identity, because it is meant to leave an earlier group behind.
-        let is_sole = initial.identity().is_none()
-            && initial.voters().eq([own.node])
+        let waits = initial.identity().is_none()
+            && (is_sole || is_strict)
             && !planted::is(Bug::EmptyNodesBootstrapAgain);
-        let sole_address = initial.member(own.node).filter(|_| is_sole).map(|member| member.address.clone());
+        let first_address = initial.member(own.node).filter(|_| waits).map(|member| member.address.clone());
         let grace = history.started.plus(MAX_GRACE.min(election_timeout * GRACE_TIMEOUTS));
         Self {
             own,
@@ -102,8 +109,9 @@ impl FirstElection {
             election_timeout,
             history,
             added_at: now,
-            sole_address,
-            grace: is_sole.then_some(grace),
+            grace: first_address.is_some().then_some(grace),
+            first_address,
+            is_sole,
             has_extended_grace: false,
             former_peer: None,
             answered: BTreeSet::new(),
@@ -121,11 +129,21 @@ impl FirstElection {
         {
             self.history.is_listed.store(true, Relaxed);
         }
-        let is_undecided = self.is_undecided_sole(replica);
+        let is_undecided = self.is_undecided(replica);
         self.grace.take_if(|until| *until <= now || !is_undecided);
-        // The groups of a strict node were bootstrapped together, but its former peers may not list it in each.
-        let is_cluster_found = || self.is_strict && self.history.has_former_peers.load(Relaxed);
-        is_undecided && (self.grace.is_some() || self.former_peer.is_some() || is_cluster_found())
+        is_undecided && (self.grace.is_some() || self.has_former_peers())
+    }
+
+    /// Extends the wait once if `node` may be a former peer. One without a leader sends its membership only at its
+    /// election timeouts.
+    pub(crate) fn on_contact(&mut self, replica: &Replica, now: Time, node: NodeId) {
+        if let Some(until) = &mut self.grace
+            && !self.has_extended_grace
+            && replica.chosen_membership().membership.member(node).is_none()
+        {
+            *until = (*until).max(now.plus(self.election_timeout * GRACE_TIMEOUTS));
+            self.has_extended_grace = true;
+        }
     }
 
     pub(crate) const fn deadline(&self) -> Option<Time> {
@@ -137,7 +155,7 @@ impl FirstElection {
         if !is_new(replica) || now.since(self.added_at) < self.election_timeout * 2 {
             return Vec::new();
         }
-        if let Some(peer) = self.former_peer {
+        if let Some(peer) = self.former_peer.filter(|_| self.is_sole) {
             let text =
                 format!("is empty, and waits for its data from node {peer}, whose cluster lists this node");
             return [(peer, text)].into();
@@ -152,7 +170,15 @@ impl FirstElection {
             );
             (*node, text)
         };
-        self.awaited(replica).map(describe).collect()
+        let former = self.former_peer.filter(|_| self.is_undecided(replica)).map(|peer| {
+            let text = format!(
+                "starts no cluster, because node {peer} belongs to one that lists this node with another disk. If this \
+                 node had data, stop it and check that its disk is mounted. If the disks are lost, recover from \
+                 node {peer}. For a new, empty cluster, stop node {peer} and its peers, and restart the initial members"
+            );
+            (peer, text)
+        });
+        self.awaited(replica).map(describe).chain(former).collect()
     }
 
     /// A disk that has just been reached may be another one than that which has answered.
@@ -175,8 +201,11 @@ impl FirstElection {
         self.answered.insert(from);
     }
 
-    /// Whether a first election must wait for an initial voter.
+    /// Whether a first election must wait for an initial voter, or must not happen at all.
     pub(super) fn awaits_answers(&mut self, replica: &Replica, now: Time) -> bool {
+        if !self.is_sole && self.is_undecided(replica) && self.has_former_peers() {
+            return true;
+        }
         if self.awaited(replica).next().is_none() {
             return false;
         }
@@ -184,14 +213,10 @@ impl FirstElection {
         !self.has_timed_out(replica, now)
     }
 
-    /// Judges any message, whether or not its sender was reached: a sole member has no address to reach.
+    /// Judges any message, whether or not its sender was reached: a former peer has no address to reach.
     pub(super) fn claim(&mut self, replica: &Replica, now: Time, from: NodeId, message: &Message) -> Claim {
-        let Some(first_address) = &self.sole_address else { return Claim::Unrelated };
-        if let Some(until) = self.grace.as_mut().filter(|_| !self.has_extended_grace) {
-            // Former peers without a leader send their membership only at their election timeouts.
-            *until = (*until).max(now.plus(MAX_GRACE.min(self.election_timeout * GRACE_TIMEOUTS)));
-            self.has_extended_grace = true;
-        }
+        self.on_contact(replica, now, from);
+        let Some(first_address) = &self.first_address else { return Claim::Unrelated };
         let (Message::Members { membership: theirs, .. } | Message::NotAdmitted { membership: theirs, .. }) =
             message
         else {
@@ -209,20 +234,32 @@ impl FirstElection {
         };
         if theirs.identity().is_some_and(|identity| replica.has_deleted(identity)) {
             Claim::Unrelated
-        } else if self.is_undecided_sole(replica) {
+        } else if self.is_undecided(replica) && (self.is_sole || ours.member(from).is_none()) {
             self.former_peer.get_or_insert(from);
             self.history.has_former_peers.store(true, Relaxed);
-            Claim::InTime
-        } else if disk != self.own.storage && ours.members.len() == 1 {
+            if self.is_sole { Claim::InTime } else { Claim::Unrelated }
+        } else if self.is_sole && disk != self.own.storage && ours.members.len() == 1 {
             Claim::Late
         } else {
             Claim::Unrelated
         }
     }
 
-    /// Whether this is a sole initial member that has neither bootstrapped nor learned a membership.
-    fn is_undecided_sole(&self, replica: &Replica) -> bool {
-        self.sole_address.is_some() && is_new(replica) && !replica.has_campaigned()
+    /// Whether the replica heeds former peers: it has neither bootstrapped nor learned that its cluster exists.
+    fn is_undecided(&self, replica: &Replica) -> bool {
+        let is_decided = || {
+            if self.is_sole {
+                replica.has_campaigned()
+            } else {
+                self.is_cluster_known(replica) || replica.commit_index() > Slot::ZERO
+            }
+        };
+        self.first_address.is_some() && is_new(replica) && !is_decided()
+    }
+
+    /// The groups of a strict node were bootstrapped together, but its former peers may not list it in each.
+    fn has_former_peers(&self) -> bool {
+        self.former_peer.is_some() || (self.is_strict && self.history.has_former_peers.load(Relaxed))
     }
 
     fn is_cluster_known(&self, replica: &Replica) -> bool {

@@ -27,7 +27,7 @@
 //! | empty, started with `join_group` | the first group that contacts it, or with `node::NodeBuilder::strict_bootstrap` only a group that its discovery finds |
 //!
 //! An empty replica asks each initial member whether the group exists, and takes no part in a first election until all
-//! have answered that it does not. A sole initial member also obeys its former peers; see [`FirstElection`].
+//! have answered that it does not. It may also wait for members that were added later; see [`FirstElection`].
 //!
 //! A node that has removed the group knows its identity. Its next replica stores no entry until a peer has presented
 //! an identity, or all initial voters have reported empty logs. In the second case, the removed group is foreign. After
@@ -35,7 +35,8 @@
 //!
 //! These cases are not covered:
 //!
-//! - If all initial members are empty, and there are several, they bootstrap again beside any members that were added later.
+//! - If all initial members are empty, and there are several, they bootstrap again unless they are strict and a member
+//!   that was added later reaches them in time.
 //! - A group has no identity for up to one election timeout after its first election, and never without
 //!   `core::Config::pin_storages`.
 //! - A copy of a disk has the identity of the original: see `Node::duplicates`.

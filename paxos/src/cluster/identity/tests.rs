@@ -331,10 +331,39 @@ fn a_sole_initial_member_gives_way_to_former_peers_and_to_nobody_else() {
 #[test]
 fn a_stray_node_delays_a_sole_initial_member_only_once() {
     let mut node = Node::with(0, alone(), false);
-    for second in 1..=3 {
-        assert_eq!(node.campaigns_by(second), second == 3);
+    for second in 1..=5 {
+        assert_eq!(node.campaigns_by(second), second >= 4);
         node.receive((1, 10), listing(31, "production"));
     }
+}
+
+#[test]
+fn several_empty_initial_members_hold_no_election_if_a_later_member_lists_them() {
+    for (disk, address, is_former) in [(31, "", true), (31, "production", false), (0, "", false)] {
+        let mut node = Node::empty(true);
+        node.hears_commit_index((1, 10), 0);
+        node.hears_commit_index((2, 20), 0);
+        node.0.first_election.on_contact(&node.1, at(1), NodeId(4));
+        assert!(node.0.first_election.poll(&node.1, at(3)), "a connection extends the wait");
+        node.2 = at(3);
+        assert!(matches!(node.receive((4, 40), listing(disk, address)), Verdict::Report(_)));
+        assert_eq!(node.0.first_election.poll(&node.1, at(100)), is_former);
+        assert_eq!(node.waits_for(), Vec::from_iter(is_former.then_some(4)));
+        assert_eq!(node.bootstraps(), (!is_former, !is_former));
+    }
+}
+
+#[test]
+fn a_later_member_does_not_hold_up_a_cluster_that_exists() {
+    let history = Arc::<DiskHistory>::default();
+    let mut added = Node::empty_sharing(history.clone(), true);
+    added.receive((4, 40), listing(31, ""));
+    assert!(added.0.first_election.poll(&added.1, at(10)));
+
+    let mut running = Node::sharing(history, 5, members([10, 20, 30], Some(8)), true);
+    assert!(matches!(running.receive((4, 40), listing(31, "")), Verdict::Report(_)));
+    assert!(!running.0.first_election.poll(&running.1, at(10)));
+    assert!(!added.0.first_election.poll(&added.1, at(10)));
 }
 
 #[test]
