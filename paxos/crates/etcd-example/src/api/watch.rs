@@ -75,7 +75,11 @@ impl Session {
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         loop {
             tokio::select! {
-                next = revisions.next() => self.advance(next.map_err(failed)?.map_err(rejected)?.0).await?,
+                next = revisions.next() => match next.map_err(failed) {
+                    // The watch tries again. A client would not resume the stream after this status.
+                    Err(status) if status.code() == Code::ResourceExhausted => {}
+                    next => self.advance(next?.map_err(rejected)?.0).await?,
+                },
                 Some(requests) = requests.next() => self.serve(requests).await?,
                 _ = ticks.tick() => {
                     for (&id, _) in self.watches.iter().filter(|(_, it)| it.progress_notify && self.has_begun(it)) {
