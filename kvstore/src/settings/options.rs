@@ -50,7 +50,8 @@ pub struct QuotaLimits {
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct UpgradeOptions {
     /// Keep rollback to the previous release possible. While any node runs with this flag, the cluster
-    /// version is not raised, and commands that need a newer one are rejected
+    /// version is not raised, and commands that need a newer one are rejected. After an upgrade from 0.2.6,
+    /// the peer port also stays open without the password
     #[arg(long, env = "KVSTORE_HOLD_LEVEL", help_heading = "Upgrades")]
     pub hold_level: bool,
 }
