@@ -47,6 +47,10 @@ impl Error {
         Some(why.unavailable_cause().unwrap_or(UnavailableCause::Other))
     }
 
+    pub(super) fn is_overload(&self) -> bool {
+        matches!(self.unavailable_cause(), Some(UnavailableCause::Overloaded | UnavailableCause::ReadersBusy))
+    }
+
     /// Whether a query was [`Rejected`](Self::Rejected) through a fault of the service, and not of its client: it has panicked,
     /// or a stored value or the answer cannot be decoded. See [`QueryError::internal`](crate::QueryError::internal).
     pub fn is_internal(&self) -> bool {

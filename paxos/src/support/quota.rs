@@ -43,6 +43,13 @@ impl Quota {
         Arc::new(Self { limit, held: 0.into(), has_oversize: false.into(), losses: 0.into() })
     }
 
+    /// An empty quota with the same limit, which continues the count of lost replies.
+    pub(crate) fn renewed(&self) -> Arc<Self> {
+        let renewed = Self::new(self.limit);
+        renewed.losses.store(self.losses.load(Relaxed), Relaxed);
+        renewed
+    }
+
     /// A result may take half of what is free. Large ones thus always leave space for smaller ones.
     pub(crate) fn claim(self: &Arc<Self>, bytes: usize) -> Option<Claim> {
         let add = |held| (bytes <= (self.limit - held) / 2).then(|| held + bytes);
@@ -122,6 +129,16 @@ mod tests {
         assert!(quota.claim(10).is_some() && quota.claim(11).is_none());
         drop(large);
         assert!(quota.claim(50).zip(quota.claim(usize::MAX)).is_some());
+    }
+
+    #[test]
+    fn a_renewed_quota_forgets_its_claims_but_not_its_losses() {
+        let quota = Quota::new(100);
+        let _held = quota.claim(1_000);
+        quota.report_lost_reply();
+        let renewed = quota.renewed();
+        assert!(renewed.claim(1_000).is_some());
+        assert_eq!(renewed.losses.load(Relaxed), 1);
     }
 
     #[test]

@@ -134,18 +134,14 @@ impl Request {
                         sleep(REFRESH_INTERVAL).await;
                     }
                     Err(Error::Unavailable(_)) if cursor.is_some() => cursor = None,
-                    Err(error) if is_established && is_overload(&error) => sleep(RETRY_DELAY).await,
+                    // Other clients cause it, so it must not end a watch.
+                    Err(error) if is_established && error.is_overload() => sleep(RETRY_DELAY).await,
                     Err(error) => return drop(sender.send(Err(error))),
                 }
             }
         };
         Self { task: tokio::spawn(follow.in_current_span()), outcome }
     }
-}
-
-/// Other clients cause it, so it must not end a watch.
-fn is_overload(error: &Error) -> bool {
-    matches!(error.unavailable_cause(), Some(UnavailableCause::Overloaded | UnavailableCause::ReadersBusy))
 }
 
 impl Drop for Request {

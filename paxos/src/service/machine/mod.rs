@@ -504,9 +504,9 @@ impl<S: Service> StateMachine for Machine<S> {
 
     fn apply(&mut self, chosen: Chosen<'_>, answers: &mut Vec<Bytes>) -> Result<(), MachineError> {
         let quotas = self.quotas.clone();
-        // Whoever has applied the last run may keep its replies.
+        // The caller may still hold replies of the last run, which must not count against this one.
         if Arc::strong_count(&self.run_quota) > 1 {
-            self.run_quota = Quota::new(RUN_REPLY_BYTES);
+            self.run_quota = self.run_quota.renewed();
         }
         let run_quota = self.run_quota.clone();
         let mut run = self.admit(chosen, &quotas, &run_quota)?;

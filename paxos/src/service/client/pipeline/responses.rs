@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     error::PipelineError,
-    retry::{Retry, is_overload},
+    retry::Retry,
     sender::{IDLE_CAPACITY, Request, Sender},
 };
 use crate::{
@@ -208,7 +208,7 @@ async fn next_change<S: Service>(
         sleep_until(Retry::default().after(error, now, now)?).await;
         // A quiet feed would not show that an outage has ended. This waits as long as a query does.
         match feed.confirm_leader().await {
-            Err(error) if !is_overload(&error) => return Err(error.into()),
+            Err(error) if !error.is_overload() => return Err(error.into()),
             _ => {}
         }
     }

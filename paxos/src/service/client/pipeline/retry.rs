@@ -21,7 +21,7 @@ impl Retry {
         use UnavailableCause::{NoLeader, TimedOut, Unreachable};
 
         match error.unavailable_cause() {
-            _ if is_overload(&error) => self.failing_since = None,
+            _ if error.is_overload() => self.failing_since = None,
             // A handle gives up early on a call that another has overtaken.
             Some(NoLeader | TimedOut | Unreachable)
                 if now - *self.failing_since.get_or_insert(began) < ClientOptions::default().deadline => {}
@@ -29,10 +29,6 @@ impl Retry {
         }
         Ok(now + PAUSE)
     }
-}
-
-pub(super) fn is_overload(error: &Error) -> bool {
-    matches!(error.unavailable_cause(), Some(UnavailableCause::Overloaded | UnavailableCause::ReadersBusy))
 }
 
 #[cfg(test)]
