@@ -289,7 +289,7 @@ fn all_initial_members_that_start_without_their_disks_wait_for_a_later_member() 
             cluster.start_node(node);
         }
         disks.push(aside);
-        let warning = format!("starts no cluster, because node {later} belongs to one");
+        let warning = format!("starts no cluster, because node {later} at {}", cluster.peer(later));
         eventually("a decision", || {
             let status = cluster.status(1).map_err(|error| error.to_string())?;
             match (status["alarms"].to_string().contains(&warning), status["groups"][0]["leader"].is_null()) {
@@ -299,6 +299,16 @@ fn all_initial_members_that_start_without_their_disks_wait_for_a_later_member() 
         })
     });
     assert!(redis::cmd("SET").arg("after").arg(1).exec(&mut cluster.connect(1)).is_err());
+    eventually("both say why", || {
+        let ready = http::get(cluster.http[0], "/readyz?verbose").map_err(|error| error.to_string())?.body;
+        let (_, status) = run_cli(&cluster, 1, &["status"]);
+        let says_why = |text: &str| text.contains("starts no cluster");
+        if says_why(&ready) && status.lines().next().is_some_and(says_why) {
+            Ok(())
+        } else {
+            Err(ready + &status)
+        }
+    });
 
     for node in 1..=3 {
         cluster.kill(node);

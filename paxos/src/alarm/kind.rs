@@ -116,8 +116,10 @@ kinds! {
     DuplicateNode = "duplicate_node", Warning;
     /// A node of another bootstrap, or with an unknown disk, contacts this one.
     Stranger = "stranger", Warning;
-    /// An empty replica waits for an initial member, or a former peer remembers it.
+    /// An empty replica waits for an initial member, or for its data from a former peer.
     AbsentMember = "absent_member", Warning;
+    /// Empty initial members start no cluster, because a member that was added later lists them with other disks.
+    FormerPeer = "former_peer", Warning;
     /// This machine's clock differs from the majority's.
     ClockWrong = "clock_wrong", Warning;
     /// Cluster time differs from the clocks of most nodes.

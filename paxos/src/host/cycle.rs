@@ -292,10 +292,10 @@ impl<C> Host<C> {
             Event::Done(done) => parts.finish_job(cx, done)?,
             Event::Connected(peer) => {
                 cx.group.guard.gate.forget(peer);
-                if let Some(screen) = &mut parts.screen {
-                    screen.first_election.on_contact(cx.replica, cx.now, peer);
-                }
                 cx.step(Input::Connected(peer));
+                if parts.screen.as_ref().is_some_and(|screen| screen.on_connected(cx.replica, peer)) {
+                    send(cx, &[peer], Screen::introduction(cx.replica));
+                }
                 if cx.group.membership.member(peer).is_some() {
                     parts.standby.announce(cx, &parts.repair, &[peer], true);
                 }
@@ -561,6 +561,8 @@ impl<C> Host<C> {
         if let Some(screen) = &self.parts.screen {
             let absent = screen.first_election.absent_members(&self.base.replica, now);
             group.health.alarms.set_for_peers(AlarmKind::AbsentMember, absent);
+            let former = screen.first_election.former_peer(&self.base.replica, now);
+            group.health.alarms.set_for_peers(AlarmKind::FormerPeer, former);
         }
         self.parts.repair.show_past(now, group);
         *lock(&group.metrics.last_handover) = self.base.replica.last_handover().copied();

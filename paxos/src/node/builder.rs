@@ -110,6 +110,7 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     ///   group waits one election timeout.
     /// - Several empty initial members wait about a second for members that were added later, as a sole one does,
     ///   and do not bootstrap if one remembers them. That holds for all groups once one has found such a member.
+    ///   To be in time, a replica without a leader sends its membership to each voter as soon as it connects.
     /// - After [`join_group`](Node::join_group), the node joins only a group whose member its
     ///   [`discovery`](Self::discovery) has found, and none without a discovery. By default it joins the first
     ///   that contacts it, which may be another cluster that still lists this node's address.

@@ -43,6 +43,8 @@ pub(super) async fn keep_connected(
             backoff.reset();
             continue;
         };
+        // The backoff includes a failed attempt, or a machine that was off would stay unreached for that much longer.
+        let mut backoff_from = Instant::now();
         let dialed = tokio::select! {
             biased;
             _ = address.changed() => continue,
@@ -71,6 +73,7 @@ pub(super) async fn keep_connected(
                 if since.elapsed() > shared.config.max_backoff {
                     backoff.reset();
                 }
+                backoff_from = Instant::now();
             }
             // Warn once per distinct error, or a peer that is down would flood the log.
             Err(failure) if failure != last_failure => {
@@ -82,7 +85,7 @@ pub(super) async fn keep_connected(
         tokio::select! {
             // Without the initial sleep, two nodes could redial each other in a tight loop.
             () = async { sleep(shared.config.min_backoff).await; peer.has_called.notified().await } => {}
-            () = sleep(backoff.next()) => {}
+            () = sleep(backoff.next().saturating_sub(backoff_from.elapsed())) => {}
             // The top of the loop reads the new address.
             _ = address.wait_for(|now| now.as_ref() != Some(&target)) => {}
         }

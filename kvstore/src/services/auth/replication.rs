@@ -325,18 +325,22 @@ impl Auth {
             // It may have missed the first password, just as another node may have missed a new one.
             None if self.is_lagging_member().await => Ok(()),
             None => Err(RequestError::Loading(format!(
-                "this node has no users yet and reaches no node that has; start {}, or see /readyz?verbose",
-                self.awaited_nodes()
+                "this node has no users yet and reaches no node that has; {}",
+                self.bootstrap_advice()
             ))),
         }
     }
 
-    /// The nodes that a first election waits for. `/readyz` names them without a login too.
-    fn awaited_nodes(&self) -> String {
+    /// Names the nodes that hold up a first election. `/readyz` does so without a login too.
+    fn bootstrap_advice(&self) -> String {
         let alarms = self.cluster.replicas.first().map_or_default(|first| first.group().alarms().list());
+        if let Some(former) = alarms.iter().find(|alarm| alarm.kind == AlarmKind::FormerPeer) {
+            return format!("it {}", former.text);
+        }
         let absent = alarms.iter().filter(|alarm| alarm.kind == AlarmKind::AbsentMember);
         let nodes: Vec<_> = absent.filter_map(|alarm| Some(format!("node {}", alarm.peer?))).collect();
-        if nodes.is_empty() { "the other nodes".into() } else { nodes.join(" and ") }
+        let nodes = if nodes.is_empty() { "the other nodes".into() } else { nodes.join(" and ") };
+        format!("start {nodes}, or see /readyz?verbose")
     }
 
     /// Like [`Self::find_user`], but does not wait for a replica that is busy restoring a snapshot.

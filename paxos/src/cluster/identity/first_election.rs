@@ -29,8 +29,7 @@ use crate::{
     types::{Identity, Member, Membership, NodeId, Slot, Time},
 };
 
-/// A replica waits this many election timeouts for former peers: from the start of its node, but at most
-/// [`MAX_GRACE`], and again from the first contact with a node that may be one.
+/// A replica waits this many election timeouts for former peers, from the start of its node, but at most [`MAX_GRACE`].
 const GRACE_TIMEOUTS: u32 = 3;
 /// The built-in transport dials a missing peer at least once per second.
 const MAX_GRACE: Duration = Duration::from_millis(1200);
@@ -77,7 +76,8 @@ pub(crate) struct FirstElection {
     /// Until when the replica waits for former peers. `None` afterwards.
     grace: Option<Time>,
     has_extended_grace: bool,
-    former_peer: Option<NodeId>,
+    /// With its peer address.
+    former_peer: Option<(NodeId, String)>,
     /// The initial members that have reported to this new replica whether the group exists.
     answered: BTreeSet<NodeId>,
     /// An initial member has reported that it has accepted entries, and knows none to be chosen.
@@ -131,34 +131,22 @@ impl FirstElection {
         }
         let is_undecided = self.is_undecided(replica);
         self.grace.take_if(|until| *until <= now || !is_undecided);
-        is_undecided && (self.grace.is_some() || self.has_former_peers())
-    }
-
-    /// Extends the wait once if `node` may be a former peer. One without a leader sends its membership only at its
-    /// election timeouts.
-    pub(crate) fn on_contact(&mut self, replica: &Replica, now: Time, node: NodeId) {
-        if let Some(until) = &mut self.grace
-            && !self.has_extended_grace
-            && replica.chosen_membership().membership.member(node).is_none()
-        {
-            *until = (*until).max(now.plus(self.election_timeout * GRACE_TIMEOUTS));
-            self.has_extended_grace = true;
-        }
+        is_undecided && self.awaits_former_peers()
     }
 
     pub(crate) const fn deadline(&self) -> Option<Time> {
         self.grace
     }
 
-    /// The peers that hold up the first election, each with the text of its alarm. Nodes that start together raise none.
+    /// The peers that hold up the first election, each with the text of its alarm.
     pub(crate) fn absent_members(&self, replica: &Replica, now: Time) -> Vec<(NodeId, String)> {
-        if !is_new(replica) || now.since(self.added_at) < self.election_timeout * 2 {
+        if !is_new(replica) || !self.is_overdue(now) {
             return Vec::new();
         }
-        if let Some(peer) = self.former_peer.filter(|_| self.is_sole) {
+        if let Some((peer, _)) = self.former_peer.as_ref().filter(|_| self.is_sole) {
             let text =
                 format!("is empty, and waits for its data from node {peer}, whose cluster lists this node");
-            return [(peer, text)].into();
+            return [(*peer, text)].into();
         }
         if replica.has_leader() || replica.commit_index() > Slot::ZERO || self.has_timed_out(replica, now) {
             return Vec::new();
@@ -170,15 +158,20 @@ impl FirstElection {
             );
             (*node, text)
         };
-        let former = self.former_peer.filter(|_| self.is_undecided(replica)).map(|peer| {
-            let text = format!(
-                "starts no cluster, because node {peer} belongs to one that lists this node with another disk. If this \
-                 node had data, stop it and check that its disk is mounted. If the disks are lost, recover from \
-                 node {peer}. For a new, empty cluster, stop node {peer} and its peers, and restart the initial members"
-            );
-            (peer, text)
-        });
-        self.awaited(replica).map(describe).chain(former).collect()
+        self.awaited(replica).map(describe).collect()
+    }
+
+    /// The former peer that prevents the first election of several initial voters, with the text of its alarm.
+    pub(crate) fn former_peer(&self, replica: &Replica, now: Time) -> Option<(NodeId, String)> {
+        let is_held = !self.is_sole && self.is_undecided(replica) && self.is_overdue(now);
+        let (node, address) = self.former_peer.as_ref().filter(|_| is_held)?;
+        let text = format!(
+            "starts no cluster, because node {node} at {address} belongs to one that lists this node with another \
+             disk. If this node had data, stop it and check that its disk is mounted. If the disk is lost, run \
+             'status' at node {node}. For a new, empty cluster, stop node {node} and its peers, and restart the \
+             initial members"
+        );
+        Some((*node, text))
     }
 
     /// A disk that has just been reached may be another one than that which has answered.
@@ -201,9 +194,9 @@ impl FirstElection {
         self.answered.insert(from);
     }
 
-    /// Whether a first election must wait for an initial voter, or must not happen at all.
+    /// Whether a first election must wait for an initial voter, or for former peers.
     pub(super) fn awaits_answers(&mut self, replica: &Replica, now: Time) -> bool {
-        if !self.is_sole && self.is_undecided(replica) && self.has_former_peers() {
+        if !self.is_sole && self.is_undecided(replica) && self.awaits_former_peers() {
             return true;
         }
         if self.awaited(replica).next().is_none() {
@@ -215,14 +208,21 @@ impl FirstElection {
 
     /// Judges any message, whether or not its sender was reached: a former peer has no address to reach.
     pub(super) fn claim(&mut self, replica: &Replica, now: Time, from: NodeId, message: &Message) -> Claim {
-        self.on_contact(replica, now, from);
         let Some(first_address) = &self.first_address else { return Claim::Unrelated };
+        let ours = &replica.chosen_membership().membership;
+        if !self.is_sole && ours.member(from).is_some() {
+            return Claim::Unrelated;
+        }
+        if let Some(until) = self.grace.as_mut().filter(|_| !self.has_extended_grace) {
+            // Former peers without a leader may send their membership only at their election timeouts.
+            *until = (*until).max(now.plus(MAX_GRACE.min(self.election_timeout * GRACE_TIMEOUTS)));
+            self.has_extended_grace = true;
+        }
         let (Message::Members { membership: theirs, .. } | Message::NotAdmitted { membership: theirs, .. }) =
             message
         else {
             return Claim::Unrelated;
         };
-        let ours = &replica.chosen_membership().membership;
         // Another cluster that still dials a reused IP address lists this node under another name.
         let is_here = |listed: &&Member| {
             listed.address == *first_address
@@ -234,8 +234,10 @@ impl FirstElection {
         };
         if theirs.identity().is_some_and(|identity| replica.has_deleted(identity)) {
             Claim::Unrelated
-        } else if self.is_undecided(replica) && (self.is_sole || ours.member(from).is_none()) {
-            self.former_peer.get_or_insert(from);
+        } else if self.is_undecided(replica) {
+            let address =
+                || theirs.member(from).map_or("an unknown address", |sender| &sender.address).into();
+            self.former_peer.get_or_insert_with(|| (from, address()));
             self.history.has_former_peers.store(true, Relaxed);
             if self.is_sole { Claim::InTime } else { Claim::Unrelated }
         } else if self.is_sole && disk != self.own.storage && ours.members.len() == 1 {
@@ -257,9 +259,15 @@ impl FirstElection {
         self.first_address.is_some() && is_new(replica) && !is_decided()
     }
 
-    /// The groups of a strict node were bootstrapped together, but its former peers may not list it in each.
-    fn has_former_peers(&self) -> bool {
-        self.former_peer.is_some() || (self.is_strict && self.history.has_former_peers.load(Relaxed))
+    /// Nodes that start together, or that find their cluster at once, raise no alarm.
+    fn is_overdue(&self, now: Time) -> bool {
+        now.since(self.added_at) >= self.election_timeout * 2
+    }
+
+    fn awaits_former_peers(&self) -> bool {
+        // The groups of a strict node were bootstrapped together, but its former peers may not list it in each.
+        let is_cluster_found = self.is_strict && self.history.has_former_peers.load(Relaxed);
+        self.grace.is_some() || self.former_peer.is_some() || is_cluster_found
     }
 
     fn is_cluster_known(&self, replica: &Replica) -> bool {

@@ -73,6 +73,16 @@ impl Screen {
             && (own.membership.version == 0 || own.membership.member(node).is_some())
     }
 
+    /// Whether to send the [introduction](Self::introduction) on a new connection. The peer may be an empty initial voter,
+    /// which waits only a moment for its former peers, and without a leader they are silent between election timeouts.
+    pub(crate) fn on_connected(&self, replica: &Replica, node: NodeId) -> bool {
+        let own = replica.chosen_membership();
+        self.first_election.is_strict
+            && !is_new(own)
+            && !replica.has_leader()
+            && own.membership.voters().any(|voter| voter == node)
+    }
+
     pub(crate) fn check(
         &mut self,
         replica: &Replica,

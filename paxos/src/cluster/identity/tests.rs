@@ -331,8 +331,8 @@ fn a_sole_initial_member_gives_way_to_former_peers_and_to_nobody_else() {
 #[test]
 fn a_stray_node_delays_a_sole_initial_member_only_once() {
     let mut node = Node::with(0, alone(), false);
-    for second in 1..=5 {
-        assert_eq!(node.campaigns_by(second), second >= 4);
+    for second in 1..=3 {
+        assert_eq!(node.campaigns_by(second), second == 3);
         node.receive((1, 10), listing(31, "production"));
     }
 }
@@ -343,14 +343,24 @@ fn several_empty_initial_members_hold_no_election_if_a_later_member_lists_them()
         let mut node = Node::empty(true);
         node.hears_commit_index((1, 10), 0);
         node.hears_commit_index((2, 20), 0);
-        node.0.first_election.on_contact(&node.1, at(1), NodeId(4));
-        assert!(node.0.first_election.poll(&node.1, at(3)), "a connection extends the wait");
-        node.2 = at(3);
+        assert!(node.0.first_election.poll(&node.1, at(1)));
+        assert_eq!(node.bootstraps(), (false, false), "the wait is not over");
         assert!(matches!(node.receive((4, 40), listing(disk, address)), Verdict::Report(_)));
         assert_eq!(node.0.first_election.poll(&node.1, at(100)), is_former);
-        assert_eq!(node.waits_for(), Vec::from_iter(is_former.then_some(4)));
+        assert_eq!(
+            node.0.first_election.former_peer(&node.1, at(100)).map(|it| it.0),
+            is_former.then_some(NodeId(4))
+        );
         assert_eq!(node.bootstraps(), (!is_former, !is_former));
     }
+}
+
+#[test]
+fn a_strict_replica_without_a_leader_introduces_itself_to_a_voter_that_connects() {
+    let mut node = Node::with(5, members([10, 20, 30], Some(7)), true);
+    assert!(node.0.on_connected(&node.1, NodeId(1)) && !node.0.on_connected(&node.1, NodeId(4)));
+    assert!(node.obeys((2, 20)));
+    assert!(!node.0.on_connected(&node.1, NodeId(1)));
 }
 
 #[test]

@@ -27,6 +27,9 @@ pub(super) fn update(node: &NodeContext, local: &Context<'_>, obstacle: Option<S
     alarms.set(AlarmKind::NotReady, obstacle);
 }
 
+/// The reasons for which empty nodes hold no first election, the weightier first.
+pub(super) const BOOTSTRAP_ALARMS: [AlarmKind; 2] = [AlarmKind::FormerPeer, AlarmKind::AbsentMember];
+
 /// The first one is the headline.
 pub(super) fn list(local: &Context<'_>) -> Vec<AlarmReport> {
     let mut alarms: Vec<_> = local.groups.iter().flat_map(|group| group.alarms().list()).collect();
@@ -43,12 +46,15 @@ pub(super) fn list(local: &Context<'_>) -> Vec<AlarmReport> {
     }
     // All groups wait for the same nodes.
     let mut absent = BTreeSet::new();
-    alarms.retain(|alarm| alarm.kind != AlarmKind::AbsentMember || absent.insert(alarm.peer));
+    alarms.retain(|alarm| !BOOTSTRAP_ALARMS.contains(&alarm.kind) || absent.insert((alarm.kind, alarm.peer)));
     alarms.into_iter().map(AlarmReport::from).collect()
 }
 
-/// The nodes without which `groups` hold no first election, as a reason for not being ready.
+/// The nodes because of which `groups` hold no first election, as a reason for not being ready.
 pub(super) fn awaited_members(groups: &[Group]) -> Option<String> {
+    if let Some(text) = groups.iter().find_map(|group| group.alarms().text(AlarmKind::FormerPeer)) {
+        return Some(format!("it {text}"));
+    }
     let alarms = groups.iter().flat_map(|group| group.alarms().list());
     let absent: BTreeSet<_> =
         alarms.filter(|alarm| alarm.kind == AlarmKind::AbsentMember).filter_map(|alarm| alarm.peer).collect();

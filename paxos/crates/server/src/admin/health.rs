@@ -9,6 +9,7 @@ use paxos::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    alarms::BOOTSTRAP_ALARMS,
     diagnosis::Diagnosis,
     report::{GroupReport, MemberReport, Report},
     sentences::{self, EXPORT},
@@ -211,6 +212,8 @@ struct Voters<'a> {
     standbys: usize,
     /// If no replica is ready for clients: the node of the first one, and the reason.
     unserved: Option<(u64, &'a str)>,
+    /// An empty node that holds no first election, and its alarm's text.
+    unbootstrapped: Option<(u64, &'a str)>,
 }
 
 impl<'a> Voters<'a> {
@@ -251,7 +254,11 @@ impl<'a> Voters<'a> {
             replicas.iter().map(|(node, group)| (*node, condition(reports, *node, group))).collect();
         let in_sync = conditions.iter().filter(|(node, _)| voters.contains(node) && !behind.contains(node));
         let standbys = in_sync.filter(|(_, it)| matches!(it, Condition::Standby { .. })).count();
+        let raised =
+            |kind| reports.iter().find_map(|it| Some((it.node_id, it.alarms_of(kind).next()?.text.as_str())));
+        let unbootstrapped = BOOTSTRAP_ALARMS.into_iter().find_map(raised);
         Some(Self {
+            unbootstrapped,
             replicas,
             conditions,
             newest,
@@ -325,6 +332,8 @@ impl<'a> Voters<'a> {
                     "no running node has the latest data; unless one catches up from the witness, {}",
                     self.remedy("or")
                 )
+            } else if let Some((node, text)) = self.unbootstrapped {
+                &format!("node {node} {text}")
             } else {
                 "an election takes a moment; if this persists, check that the nodes can reach each other"
             };
