@@ -55,9 +55,9 @@ impl Session {
                 socket.readable().await?;
             }
             let _first = queue.lock().await;
-            let received = session.receive(socket);
+            // Before the step, or handshakes that time out together would each compute theirs with nothing in between.
             yield_now().await;
-            match received {
+            match session.receive(socket) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 received => _ = received?,
@@ -207,4 +207,38 @@ pub(crate) fn describe(error: &Error) -> String {
 fn date(time: UnixTime) -> String {
     let date = DateTime::from_unix_duration(Duration::from_secs(time.as_secs()));
     date.map_or_else(|_| format!("Unix time {}", time.as_secs()), |date| date.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rustls::{ClientConfig, ClientConnection, RootCertStore, crypto::ring};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_handshake_whose_timeout_has_passed_computes_no_step() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut peer = listener.accept().await.unwrap().0.into_std().unwrap();
+        peer.write_all(b"step").unwrap();
+        socket.writable().await.unwrap();
+        socket.readable().await.unwrap();
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        let connection = ClientConnection::new(Arc::new(config), "db1".try_into().unwrap()).unwrap();
+        let queue = Mutex::default();
+        // A timeout polls its future once more before it drops it.
+        tokio::select! {
+            biased;
+            _ = Session::begin(connection, &socket, &queue) => panic!("the handshake has ended"),
+            () = async {} => {}
+        }
+        assert_eq!(socket.try_read(&mut [0; 8]).unwrap(), 4);
+    }
 }
