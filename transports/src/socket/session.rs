@@ -226,6 +226,7 @@ mod tests {
         peer.write_all(b"step").unwrap();
         socket.writable().await.unwrap();
         socket.readable().await.unwrap();
+        #[allow(deprecated, reason = "the provider that `Credentials` uses")]
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
