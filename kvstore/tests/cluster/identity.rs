@@ -291,24 +291,17 @@ fn all_initial_members_that_start_without_their_disks_wait_for_a_later_member() 
         disks.push(aside);
         let warning = format!("starts no cluster, because node {later} at {}", cluster.peer(later));
         eventually("a decision", || {
-            let status = cluster.status(1).map_err(|error| error.to_string())?;
-            match (status["alarms"].to_string().contains(&warning), status["groups"][0]["leader"].is_null()) {
-                (false, true) => Err(status.to_string()),
-                (waits, _) => Ok(waits.then_some(()).ok_or("they have bootstrapped")),
+            let reply = http::get(cluster.http[0], "/readyz?verbose").map_err(|error| error.to_string())?;
+            match (reply.status, reply.body.contains(&warning)) {
+                (200, _) => Ok(Err("they have bootstrapped")),
+                (_, true) => Ok(Ok(())),
+                (_, false) => Err(reply.body),
             }
         })
     });
     assert!(redis::cmd("SET").arg("after").arg(1).exec(&mut cluster.connect(1)).is_err());
-    eventually("both say why", || {
-        let ready = http::get(cluster.http[0], "/readyz?verbose").map_err(|error| error.to_string())?.body;
-        let (_, status) = run_cli(&cluster, 1, &["status"]);
-        let says_why = |text: &str| text.contains("starts no cluster");
-        if says_why(&ready) && status.lines().next().is_some_and(says_why) {
-            Ok(())
-        } else {
-            Err(ready + &status)
-        }
-    });
+    let (code, output) = run_cli(&cluster, 1, &["status"]);
+    assert!(code != 0 && output.contains("starts no cluster"), "{output}");
 
     for node in 1..=3 {
         cluster.kill(node);
