@@ -55,7 +55,7 @@ impl Session {
                 socket.readable().await?;
             }
             let _first = queue.lock().await;
-            // Before the step, or handshakes that time out together would each compute theirs with nothing in between.
+            // Yield first, so that a handshake that has timed out is dropped before it computes anything.
             yield_now().await;
             match session.receive(socket) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),

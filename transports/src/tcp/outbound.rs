@@ -43,7 +43,7 @@ pub(super) async fn keep_connected(
             backoff.reset();
             continue;
         };
-        // The backoff includes a failed attempt, or a machine that was off would stay unreached for that much longer.
+        // A failed attempt counts toward the backoff, so that one that has timed out is repeated at once.
         let mut backoff_from = Instant::now();
         let dialed = tokio::select! {
             biased;

@@ -14,8 +14,8 @@
 //! A former peer that comes in time leads a sole member back to its group. A later one halts it, since its data then
 //! belongs to a second bootstrap. The former peers are not affected.
 //!
-//! Of several initial voters, a former peer only prevents the first election. It cannot lead them back, because they
-//! obey only each other, and a later one halts nothing, because a forgotten node must not stop a healthy cluster.
+//! With several initial voters, a former peer only prevents the first election, because empty replicas obey only the
+//! initial members. After that election it halts nothing, because a forgotten node must not stop a healthy cluster.
 
 use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 use core::{
@@ -76,7 +76,7 @@ pub(crate) struct FirstElection {
     /// Until when the replica waits for former peers. `None` afterwards.
     grace: Option<Time>,
     has_extended_grace: bool,
-    /// With its peer address.
+    /// The first former peer that has made contact, and its address.
     former_peer: Option<(NodeId, String)>,
     /// The initial members that have reported to this new replica whether the group exists.
     answered: BTreeSet<NodeId>,
@@ -168,8 +168,8 @@ impl FirstElection {
         let text = format!(
             "starts no cluster, because node {node} at {address} belongs to one that lists this node with another \
              disk. If this node had data, stop it and check that its disk is mounted. If the disk is lost, run \
-             'status' at node {node}. For a new, empty cluster, stop node {node} and its peers, and restart the \
-             initial members"
+             'status' at node {node}. For a new, empty cluster, stop node {node} and its peers, move their data \
+             directories away, and restart the initial members"
         );
         Some((*node, text))
     }

@@ -73,8 +73,8 @@ impl Screen {
             && (own.membership.version == 0 || own.membership.member(node).is_some())
     }
 
-    /// Whether to send the [introduction](Self::introduction) on a new connection. The peer may be an empty initial voter,
-    /// which waits only a moment for its former peers, and without a leader they are silent between election timeouts.
+    /// Whether to send the [introduction](Self::introduction) on a new connection. A replica without a leader
+    /// would otherwise send it at its next election timeout, by when an empty peer may have bootstrapped a new group.
     pub(crate) fn on_connected(&self, replica: &Replica, node: NodeId) -> bool {
         let own = replica.chosen_membership();
         self.first_election.is_strict

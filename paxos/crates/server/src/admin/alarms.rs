@@ -27,7 +27,7 @@ pub(super) fn update(node: &NodeContext, local: &Context<'_>, obstacle: Option<S
     alarms.set(AlarmKind::NotReady, obstacle);
 }
 
-/// The reasons for which empty nodes hold no first election, the weightier first.
+/// The reasons for which empty nodes hold no first election, the most specific first.
 pub(super) const BOOTSTRAP_ALARMS: [AlarmKind; 2] = [AlarmKind::FormerPeer, AlarmKind::AbsentMember];
 
 /// The first one is the headline.
@@ -50,7 +50,7 @@ pub(super) fn list(local: &Context<'_>) -> Vec<AlarmReport> {
     alarms.into_iter().map(AlarmReport::from).collect()
 }
 
-/// The nodes because of which `groups` hold no first election, as a reason for not being ready.
+/// Why `groups` hold no first election, as a reason for not being ready.
 pub(super) fn awaited_members(groups: &[Group]) -> Option<String> {
     if let Some(text) = groups.iter().find_map(|group| group.alarms().text(AlarmKind::FormerPeer)) {
         return Some(format!("it {text}"));
