@@ -269,7 +269,9 @@ async fn an_adoption_of_the_minority_is_archived_although_the_store_was_down_and
         fs::remove_file(file).unwrap();
     }
     let refusal = bank.restore("latest").await.unwrap_err();
-    assert!(refusal.contains("its replicas may have differed"), "{refusal}");
+    // If node 2 or 3 was the first to lead, it lacked the entries before its adopted state, and has recorded a gap.
+    let is_cut_off = !bank.slots("gap").is_empty() && refusal.contains("has a gap");
+    assert!(is_cut_off || refusal.contains("its replicas may have differed"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
