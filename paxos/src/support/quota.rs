@@ -68,6 +68,7 @@ impl Quota {
     pub(crate) fn report_lost_reply(&self) {
         let count = self.losses.fetch_add(1, Relaxed) + 1;
         if count.is_power_of_two() {
+            #[cfg(feature = "runtime")]
             tracing::warn!(
                 count,
                 "this node has discarded a reply, because a burst of them may take only {} MiB. The command was \
