@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     string::String,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     vec::Vec,
 };
 
@@ -31,7 +31,7 @@ pub(super) struct Environment {
     pub(super) identity: Identity,
     /// See [`NodeBuilder::strict_bootstrap`](super::NodeBuilder::strict_bootstrap).
     pub(super) is_strict: bool,
-    pub(super) history: Arc<DiskHistory>,
+    pub(super) history: OnceLock<Arc<DiskHistory>>,
     pub(super) clock: Clock,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) storage: storage::Handle,
@@ -55,6 +55,11 @@ pub(super) struct Environment {
 }
 
 impl Environment {
+    /// The first call starts the wait for former peers.
+    pub(super) fn history(&self) -> Arc<DiskHistory> {
+        Arc::clone(self.history.get_or_init(|| Arc::new(DiskHistory::since(self.clock.now()))))
+    }
+
     /// Runs a job that may block on the snapshot store, if there is one. `None` if the runtime ends first.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,

@@ -29,7 +29,8 @@ use crate::{
     types::{Identity, Member, Membership, NodeId, Slot, Time},
 };
 
-/// A replica waits this many election timeouts for former peers, from the start of its node, but at most [`MAX_GRACE`].
+/// A replica waits this many election timeouts for former peers, but at most [`MAX_GRACE`]. The wait begins
+/// with its node's first group.
 const GRACE_TIMEOUTS: u32 = 3;
 /// The built-in transport dials a missing peer at least once per second.
 const MAX_GRACE: Duration = Duration::from_millis(1200);
@@ -37,6 +38,7 @@ const MAX_GRACE: Duration = Duration::from_millis(1200);
 /// What the replicas of one process know about the past of its disk.
 #[derive(Debug, Default)]
 pub(crate) struct DiskHistory {
+    /// When the node added its first group. Until then, it has dropped the messages of any former peers.
     started: Time,
     /// A group with other members lists this disk, so it has not just replaced a lost one.
     is_listed: AtomicBool,
@@ -44,7 +46,6 @@ pub(crate) struct DiskHistory {
 }
 
 impl DiskHistory {
-    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn since(started: Time) -> Self {
         Self { started, ..Self::default() }
     }
