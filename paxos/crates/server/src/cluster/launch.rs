@@ -129,11 +129,11 @@ impl Launch {
         }
     }
 
-    /// Whether `--cluster` lists only this node, which has never finished a start.
-    pub(crate) fn is_sole_new_member(&self) -> bool {
+    /// Whether this node may bootstrap a cluster: it has `--cluster`, and has never finished a start.
+    pub(crate) fn is_new_initial_member(&self) -> bool {
         let Self { setup, manifest, .. } = self;
         let is_new = self.is_new || is_first_start(&setup.config.data_dir);
-        is_new && manifest.members.len() == 1 && manifest.backup.is_none() && setup.config.cluster.is_some()
+        is_new && manifest.backup.is_none() && setup.config.cluster.is_some()
     }
 
     /// Stores the manifest, if it has changed.

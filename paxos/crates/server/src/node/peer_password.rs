@@ -1,6 +1,6 @@
 //! Ends a change of the peer port's password once every member has the new one, and reports it until then.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use paxos::{NodeId, alarm::AlarmKind};
 use paxos_transports::internal::{Key, Keyed as _, Keyring, PeerPassword};
@@ -106,11 +106,16 @@ fn mismatch(others: &Members) -> Option<String> {
     Some(format!("node {node} does not prove a password that this node accepts: {ADVICE}"))
 }
 
-/// A sole initial member starts a new cluster unless a former peer reaches it, which one with another password cannot.
-pub(super) async fn wait_for_former_peers(keyring: &Keyring, startup: &Startup) {
+/// Empty initial members start a new cluster unless a former peer reaches them, which one with another password cannot.
+/// The first election waits for the `initial` members anyway.
+pub(super) async fn wait_for_former_peers(
+    keyring: &Keyring,
+    initial: &BTreeMap<u64, String>,
+    startup: &Startup,
+) {
     sleep(REDIAL_TIME).await;
     let mut logged = None;
-    while let Some(node) = keyring.take_refused_caller() {
+    while let Some(node) = keyring.take_refused_caller().filter(|node| !initial.contains_key(&node.0)) {
         if logged.is_none() {
             let activity = format!(
                 "empty, and waiting for node {node}, which may hold the cluster's data but does not prove the password: {ADVICE}"

@@ -112,8 +112,9 @@ impl Start<'_> {
             launch.save()?;
         }
 
-        if config.password.is_some() && launch.is_sole_new_member() {
-            peer_password::wait_for_former_peers(launch.setup.prober.security.keyring(), self.startup).await;
+        if config.password.is_some() && launch.is_new_initial_member() {
+            let keyring = launch.setup.prober.security.keyring();
+            peer_password::wait_for_former_peers(keyring, &launch.manifest.members, self.startup).await;
         }
 
         let peers = (own_protocol.is_none() && !launch.setup.is_witness).then(|| http.clone());

@@ -155,6 +155,25 @@ async fn a_sole_initial_member_with_another_password_does_not_start_its_cluster_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn several_initial_members_with_another_password_do_not_start_their_cluster_over() {
+    let mut cluster = Cluster::new("coordinator");
+    bootstrap(&mut cluster, "secret");
+    let joins = format!("--join {} --peer {}", cluster.peer(1), cluster.peer(4));
+    restart(&mut cluster, 4, "secret", &joins);
+
+    (1..=3).for_each(|node| cluster.destroy(node));
+    let flags = format!("{} {}", cluster.members(), login(&cluster, "other"));
+    (1..=3).for_each(|node| cluster.start(node, &flags));
+    // One node that waits prevents the first election.
+    let logs = || (1..=3).map(|node| cluster.log(node)).collect::<String>();
+    eventually("waiting for node 4, which may hold the cluster's data", logs);
+
+    cluster.kill(4);
+    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools"]
 async fn the_last_release_is_admitted_until_the_upgrade_is_final() {
     let Some((mut cluster, steps)) = released("coordinator") else { return };
