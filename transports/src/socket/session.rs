@@ -11,7 +11,12 @@ use rustls::{
     AlertDescription, CertificateError, Connection, Error, InvalidMessage,
     pki_types::{CertificateDer, UnixTime},
 };
-use tokio::{io::ReadBuf, net::TcpStream, sync::Mutex, task::yield_now};
+use tokio::{
+    io::{Interest, ReadBuf},
+    net::TcpStream,
+    sync::Mutex,
+    task::yield_now,
+};
 use x509_cert::der::DateTime;
 
 use super::tls_error::TlsError;
@@ -40,6 +45,7 @@ impl Session {
         queue: &Mutex<()>,
     ) -> io::Result<Self> {
         let mut session = Self { connection: connection.into(), received: BytesMut::new(), unreported: 0 };
+        let mut awaits_client_hello = matches!(session.connection, Connection::Server(_));
         loop {
             match session.flush(socket) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -57,6 +63,10 @@ impl Session {
             let _first = queue.lock().await;
             // Yield first, so that a handshake that has timed out is dropped before it computes anything.
             yield_now().await;
+            // Without this, clients that give up sooner than the queue reaches them would keep it from ever draining.
+            if take(&mut awaits_client_hello) && socket.ready(Interest::READABLE).await?.is_read_closed() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
             match session.receive(socket) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -213,10 +223,35 @@ fn date(time: UnixTime) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use rustls::{ClientConfig, ClientConnection, RootCertStore, crypto::ring};
+    use rustls::{
+        ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, crypto::ring,
+        server::ResolvesServerCertUsingSni,
+    };
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[tokio::test]
+    async fn no_step_is_computed_for_a_client_that_has_gone() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.write_all(b"hello").unwrap();
+        drop(client);
+        let (socket, _) = listener.accept().await.unwrap();
+        while !socket.ready(Interest::READABLE).await.unwrap().is_read_closed() {
+            yield_now().await;
+        }
+        #[allow(deprecated, reason = "the provider that `Credentials` uses")]
+        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        let connection = ServerConnection::new(Arc::new(config)).unwrap();
+        let error = Session::begin(connection, &socket, &Mutex::default()).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(socket.try_read(&mut [0; 8]).unwrap(), 5);
+    }
 
     #[tokio::test]
     async fn a_handshake_whose_timeout_has_passed_computes_no_step() {
