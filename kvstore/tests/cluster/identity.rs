@@ -312,6 +312,37 @@ fn all_initial_members_that_start_without_their_disks_wait_for_a_later_member() 
     reads(&cluster, 1, "before");
 }
 
+#[test]
+fn the_emptied_initial_member_of_a_restored_cluster_waits_for_a_later_member() {
+    let old = Cluster::start(1, &[]);
+    write(&old, 1, "before");
+    let backup = old.directory.path().join("backup").display().to_string();
+    let (code, output) = run_cli(&old, 1, &["backup", "save", &backup]);
+    assert_eq!(code, 0, "{output}");
+    let mut cluster = Cluster::start(1, &["--restore", &backup]);
+    cluster.flags.retain(|flag| flag != "--restore" && *flag != backup);
+    let later = cluster.join_node();
+    reads(&cluster, later, "before");
+
+    // On a busy machine, the later member may come too late.
+    eventually("the empty node waits", || {
+        cluster.kill(1);
+        std::fs::remove_dir_all(cluster.data_dir(1)).expect("the directory is removed");
+        cluster.start_node(1);
+        eventually("a decision", || {
+            let reply = http::get(cluster.http[0], "/readyz?verbose").map_err(|error| error.to_string())?;
+            match (
+                reply.status,
+                cluster.log(1).contains(&format!("waiting for node {later}, which may hold")),
+            ) {
+                (200, _) => Ok(Err("it has bootstrapped")),
+                (_, true) => Ok(Ok(())),
+                (_, false) => Err(reply.body),
+            }
+        })
+    });
+}
+
 /// Moves the data directory of a stopped node away.
 fn unmount(cluster: &Cluster, node: usize) {
     let directory = cluster.data_dir(node);

@@ -136,7 +136,8 @@ impl Keyring {
         locked(&self.0.peers).get(&node).copied()
     }
 
-    /// The last caller since the previous call that has claimed to be a node of this cluster, and proven no key.
+    /// The last caller since the previous call that has dialed this node as its peer, but has proven no key, or
+    /// belongs to a cluster with another id.
     pub fn take_refused_caller(&self) -> Option<NodeId> {
         locked(&self.0.refused_caller).take()
     }

@@ -265,7 +265,7 @@ async fn receive(
         introduce(stream, me, keyring, introduction).await?;
         return Ok(None);
     };
-    let (Identity { cluster, node, storage }, lane) = parse_hello(&hello, me.identity)?;
+    let (Identity { cluster, node, storage }, lane) = parse_hello(&hello, me.identity, keyring)?;
     let has_password = u8::from(keyring.has_password()) * HAS_PASSWORD;
     let mut welcome = Vec::with_capacity(32);
     welcome.put_slice(WELCOME);
@@ -309,7 +309,11 @@ async fn read_hello(stream: &mut Stream) -> Result<Option<[u8; HELLO_BYTES]>, Ha
 }
 
 /// Returns the caller and its lane.
-fn parse_hello(hello: &[u8; HELLO_BYTES], me: Identity) -> Result<(Identity, Lane), HandshakeError> {
+fn parse_hello(
+    hello: &[u8; HELLO_BYTES],
+    me: Identity,
+    keyring: &Keyring,
+) -> Result<(Identity, Lane), HandshakeError> {
     let mut hello = &hello[..];
     let lowest = hello.get_u8();
     let highest = hello.get_u8();
@@ -326,6 +330,9 @@ fn parse_hello(hello: &[u8; HELLO_BYTES], me: Identity) -> Result<(Identity, Lan
         ));
     }
     if cluster != me.cluster {
+        if to == me.node {
+            keyring.set_refused_caller(node);
+        }
         return refused(format!(
             "the caller belongs to cluster {cluster}, this node to cluster {}",
             me.cluster

@@ -44,6 +44,7 @@ mod peer_password;
 mod peer_tls;
 mod ports;
 mod pressure;
+mod refused_peers;
 mod renewal;
 mod routes;
 mod running;

@@ -1,6 +1,6 @@
 //! Ends a change of the peer port's password once every member has the new one, and reports it until then.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use paxos::{NodeId, alarm::AlarmKind};
 use paxos_transports::internal::{Key, Keyed as _, Keyring, PeerPassword};
@@ -9,15 +9,12 @@ use tokio::time::sleep;
 use crate::{
     admin::{LocalNode, View},
     cluster::keys,
-    platform::Startup,
     state::Stage,
 };
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// A peer redials at least once per second.
-const REDIAL_TIME: Duration = Duration::from_millis(1100);
 
-const ADVICE: &str = "give every node the same password; to admit nodes of release 0.2.6, restart this one with \
+pub(super) const ADVICE: &str = "give every node the same password; to admit nodes of release 0.2.6, restart this one with \
                       --allow-unauthenticated-peers";
 
 /// The other members, and what the connection to each shows.
@@ -104,28 +101,6 @@ fn describe(key: Key, obstacle: &str) -> String {
 fn mismatch(others: &Members) -> Option<String> {
     let (node, _) = others.iter().find(|(_, password)| *password == Some(PeerPassword::Unknown))?;
     Some(format!("node {node} does not prove a password that this node accepts: {ADVICE}"))
-}
-
-/// Empty initial members start a new cluster unless a former peer reaches them, which one with another password cannot.
-/// The first election waits for the `initial` members anyway.
-pub(super) async fn wait_for_former_peers(
-    keyring: &Keyring,
-    initial: &BTreeMap<u64, String>,
-    startup: &Startup,
-) {
-    sleep(REDIAL_TIME).await;
-    let mut logged = None;
-    while let Some(node) = keyring.take_refused_caller().filter(|node| !initial.contains_key(&node.0)) {
-        if logged.is_none() {
-            let activity = format!(
-                "empty, and waiting for node {node}, which may hold the cluster's data but does not prove the password: {ADVICE}"
-            );
-            tracing::warn!("this node is {activity}");
-            startup.begin(&activity, 0);
-            logged = Some(node);
-        }
-        sleep(5 * REDIAL_TIME).await;
-    }
 }
 
 #[cfg(test)]

@@ -20,8 +20,9 @@ use super::{
     layout::{Kind, Layout},
     open_files,
     page::{Page, StandardPage},
-    peer_password, peer_tls,
+    peer_tls,
     ports::Bound,
+    refused_peers,
     running::Running,
     stages::{Opening, Starting},
 };
@@ -112,9 +113,9 @@ impl Start<'_> {
             launch.save()?;
         }
 
-        if config.password.is_some() && launch.is_new_initial_member() {
+        if self.uses_tcp(&launch) && launch.is_new_initial_member() {
             let keyring = launch.setup.prober.security.keyring();
-            peer_password::wait_for_former_peers(keyring, &launch.manifest.members, self.startup).await;
+            refused_peers::wait(keyring, &launch.manifest.members, self.startup).await;
         }
 
         let peers = (own_protocol.is_none() && !launch.setup.is_witness).then(|| http.clone());
@@ -187,6 +188,10 @@ impl Start<'_> {
         mounted.or_else(|| url(self.http, configured, advertised, peer)).unwrap_or_default()
     }
 
+    fn uses_tcp(&self, launch: &Launch) -> bool {
+        launch.setup.program.transport().is_none() && self.config.platform.is_none()
+    }
+
     /// Only the built-in TCP can accept handles in other processes.
     fn bind_peers(
         &self,
@@ -197,8 +202,7 @@ impl Start<'_> {
         let mut config = launch.tcp_config(endpoint, self.listeners.advertised(&manifest.peer));
         let security = setup.prober.security.clone();
         config.max_inbound_connections = self.layout.peer_connections;
-        let is_tcp = setup.program.transport().is_none() && self.config.platform.is_none();
-        if !self.layout.accepts_handles || setup.is_witness || !is_tcp {
+        if !self.layout.accepts_handles || setup.is_witness || !self.uses_tcp(launch) {
             let transport = setup.prober.platform.bind_peers(manifest.owner(), config, security);
             return Ok((transport.map_err(StartError::Transport)?, None));
         }

@@ -148,7 +148,7 @@ async fn a_sole_initial_member_with_another_password_does_not_start_its_cluster_
 
     cluster.destroy(1);
     cluster.start(1, &format!("{alone} {}", login(&cluster, "other")));
-    eventually("may hold the cluster's data but does not prove the password", || cluster.log(1));
+    eventually("may hold the cluster's data but is refused", || cluster.log(1));
     cluster.kill(1);
     cluster.start(1, &format!("{alone} {}", login(&cluster, "secret")));
     eventually("true", || holds(&cluster.path("1"), b"the-card-number").to_string());
