@@ -321,7 +321,7 @@ async fn a_sole_initial_member_on_a_new_disk_catches_up_from_its_former_peers() 
 
 #[tokio::test(start_paused = true)]
 async fn an_initial_member_that_adds_its_first_group_late_still_waits_for_former_peers() {
-    let mut cluster = grown_from_a_lost_node(config()).await;
+    let cluster = grown_from_a_lost_node(config()).await;
     let node = cluster.spawn_node(1).await.unwrap();
     cluster.network.connect_to(1);
     sleep(SETTLE).await;
