@@ -113,7 +113,7 @@ impl Start<'_> {
             launch.save()?;
         }
 
-        if self.uses_tcp(&launch) && launch.is_new_initial_member() {
+        if launch.setup.program.transport().is_none() && launch.is_new_initial_member() {
             let keyring = launch.setup.prober.security.keyring();
             refused_peers::wait(keyring, &launch.manifest.members, self.startup).await;
         }
@@ -188,10 +188,6 @@ impl Start<'_> {
         mounted.or_else(|| url(self.http, configured, advertised, peer)).unwrap_or_default()
     }
 
-    fn uses_tcp(&self, launch: &Launch) -> bool {
-        launch.setup.program.transport().is_none() && self.config.platform.is_none()
-    }
-
     /// Only the built-in TCP can accept handles in other processes.
     fn bind_peers(
         &self,
@@ -202,7 +198,8 @@ impl Start<'_> {
         let mut config = launch.tcp_config(endpoint, self.listeners.advertised(&manifest.peer));
         let security = setup.prober.security.clone();
         config.max_inbound_connections = self.layout.peer_connections;
-        if !self.layout.accepts_handles || setup.is_witness || !self.uses_tcp(launch) {
+        let is_tcp = setup.program.transport().is_none() && self.config.platform.is_none();
+        if !self.layout.accepts_handles || setup.is_witness || !is_tcp {
             let transport = setup.prober.platform.bind_peers(manifest.owner(), config, security);
             return Ok((transport.map_err(StartError::Transport)?, None));
         }
