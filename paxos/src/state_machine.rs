@@ -8,6 +8,7 @@ mod forward;
 mod interface;
 pub(crate) mod interpreter;
 mod persistent;
+#[cfg_attr(not(feature = "runtime"), allow(dead_code, unreachable_pub))]
 pub(crate) mod replies;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub(crate) mod row_digests;
