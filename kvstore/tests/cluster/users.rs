@@ -149,9 +149,10 @@ fn wait_for_condition(client: &mut Client, condition: &str) {
 /// Disputed and outvoted replicas load their users in the same way, but only a fault of the memory produces them.
 #[test]
 fn an_operator_logs_in_on_a_node_whose_first_group_refuses_clients() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &["--quorum-loss-timeout", "0"]);
     succeed(&mut Client::of_node(cluster.resp[0]), "CONFIG SET requirepass secret");
-    (1..=3).for_each(|node| assert!(cluster.terminate(node).success()));
+    // At once, so that no lazy write of the commit index covers the change.
+    (1..=3).for_each(|node| cluster.kill(node));
     move_to_a_copy(&cluster.data_dir(1));
     cluster.start_node(1);
     cluster.connect(1);
@@ -164,5 +165,6 @@ fn an_operator_logs_in_on_a_node_whose_first_group_refuses_clients() {
     wait_for_condition(&mut operator, "copied");
     assert!(!operator.say("KV.BACKUP RESCUE").starts_with('-'));
     let mut stranger = Client::of_node(cluster.resp[0]);
-    assert!(stranger.say("KV.BACKUP RESCUE").starts_with("-NOAUTH"));
+    let reply = stranger.say("KV.BACKUP RESCUE");
+    assert!(reply.starts_with("-NOAUTH"), "{reply}");
 }

@@ -10,6 +10,7 @@ use super::{
     any_machine::AnyMachine,
     applying::{Applying, withhold_replies},
     audit::Audit,
+    commit_syncs::CommitSyncs,
     condition::Condition,
     context::{Base, Budget, Context, GroupView, Settings},
     end::End,
@@ -84,6 +85,7 @@ struct Parts {
     applying: Applying,
     reads: Reads,
     snapshots: Snapshots,
+    commit_syncs: CommitSyncs,
     audit: Audit,
     repair: Repair,
     standby: Standby,
@@ -188,6 +190,7 @@ impl<C> Host<C> {
             applying: Applying::new(offload),
             reads: Reads::new(offload),
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
+            commit_syncs: CommitSyncs::default(),
             audit: Audit::new(identity.node, machine.is_at(Slot::ZERO), now),
             repair,
             standby: Standby::default(),
@@ -253,7 +256,9 @@ impl<C> Host<C> {
 
     /// See [`Replica::awaits`]. Valid after [`flush`](Self::flush).
     pub(crate) fn awaits(&self) -> Option<PersistId> {
-        self.base.replica.awaits().into_iter().chain(self.parts.snapshots.awaits()).min()
+        let writes =
+            [self.base.replica.awaits(), self.parts.snapshots.awaits(), self.parts.commit_syncs.awaits()];
+        writes.into_iter().flatten().min()
     }
 
     pub(crate) fn handle<I: Io<Caller = C>>(
@@ -281,6 +286,7 @@ impl<C> Host<C> {
             Event::Persisted(id) => {
                 cx.step(Input::Persisted(id));
                 parts.snapshots.persisted(cx, id);
+                parts.commit_syncs.persisted(cx, id);
             }
             Event::Loaded { from, loaded } => {
                 repair(cx, &loaded);
@@ -390,6 +396,10 @@ impl<C> Host<C> {
             Request::SaveSnapshot => {
                 let token = cx.waiting.add(Waiter::of(caller), None);
                 self.parts.snapshots.want(cx, token, self.final_slot.unwrap_or_default());
+            }
+            Request::SyncCommitIndex => {
+                let token = cx.waiting.add(Waiter::of(caller), None);
+                self.parts.commit_syncs.begin(cx, token);
             }
         }
     }

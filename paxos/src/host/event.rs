@@ -118,6 +118,8 @@ pub(crate) enum Request {
     },
     /// Saves a snapshot that includes everything applied so far.
     SaveSnapshot,
+    /// Makes the commit index durable.
+    SyncCommitIndex,
 }
 
 /// The commands of a proposal.
@@ -149,7 +151,7 @@ impl Request {
         match *self {
             Self::Propose { deadline, .. } => deadline,
             Self::Read { deadline, .. } | Self::ChangeMembership { deadline, .. } => Some(deadline),
-            Self::Transfer { .. } | Self::SaveSnapshot => None,
+            Self::Transfer { .. } | Self::SaveSnapshot | Self::SyncCommitIndex => None,
         }
     }
 }

@@ -108,6 +108,7 @@ pub(crate) enum Answer<'a> {
     Changed(Result<Membership, ChangeRejection>),
     Transferred(Result<NodeId, TransferRejection>),
     Saved(Result<Slot, SnapshotError>),
+    Synced,
     /// The proposal or read was not executed.
     Rejected(Rejection),
     /// The group has agreed to skip the proposal.

@@ -29,6 +29,7 @@
 //! | where runs are applied; the pause before a poison command | [`applying`], [`poison`] |
 //! | where queries run | [`reads`] |
 //! | snapshots, checkpoints and their transfer | [`snapshots`] |
+//! | requests that wait for a durable commit index | [`commit_syncs`] |
 //! | the comparison of state digests | [`audit`] |
 //! | whether the state is confirmed or disputed, and the replacement of a wrong one | [`repair`] |
 //! | a change of the interpreter's version | [`standby`] |
@@ -54,6 +55,7 @@ mod alarms;
 mod any_machine;
 mod applying;
 mod audit;
+mod commit_syncs;
 mod condition;
 mod context;
 mod cycle;

@@ -19,6 +19,7 @@ use super::{
     event::Event,
     group::Group,
     log_request::{SubscribeError, Wanted},
+    request::Caller,
     running::Node,
     schedule::Record,
 };
@@ -86,6 +87,10 @@ pub trait GroupExt {
     /// The highest commit index that this node has recently heard of, even if it lacks those entries. `None`
     /// unless it leads or follows a leader.
     fn known_chosen(&self) -> Option<Slot>;
+
+    /// Waits until a restart would find everything that this node has applied so far to be chosen, even without a
+    /// majority. Returns false if the group has stopped, or too many requests are waiting.
+    fn sync_commit_index(&self) -> impl Future<Output = bool> + Send;
 
     /// The commands that this replica knows the group to have skipped. The archive of `paxos-server` stores them.
     fn skipped(&self) -> BTreeSet<(Slot, ProposalId)>;
@@ -156,6 +161,13 @@ impl GroupExt for Group {
         let has_leader = self.0.leader.borrow().is_some();
         let applied = Slot(self.0.metrics.applied_index.get());
         has_leader.then(|| lock(&self.0.last_status).replica.known.max(applied))
+    }
+
+    async fn sync_commit_index(&self) -> bool {
+        let asked =
+            self.ask_group(|reply| Event::request(Caller::Sync(reply), host::Request::SyncCommitIndex));
+        let Ok(is_synced) = asked else { return false };
+        is_synced.await.unwrap_or_default()
     }
 
     fn skipped(&self) -> BTreeSet<(Slot, ProposalId)> {

@@ -175,6 +175,7 @@ pub(super) enum Caller {
     Change(Responder<Result<Membership, ChangeError>>),
     Transfer(Responder<Result<NodeId, TransferError>>),
     Save(Responder<Result<Slot, SnapshotError>>),
+    Sync(Responder<bool>),
 }
 
 /// The caller of a read.

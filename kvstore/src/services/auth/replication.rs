@@ -11,6 +11,7 @@ use paxos::{
     ProposeError, ReadError, Slot,
     alarm::AlarmKind,
     core::Standing,
+    internal::GroupExt as _,
     node::{GroupStatus, PoisonState, Read},
 };
 use tokio::time::Instant;
@@ -41,6 +42,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROVISIONAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a login waits for the lease. Without it, the login is provisional.
 const LOGIN_LEASE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a node waits for its disk before it confirms a change of the users. A stalled disk must not prevent one.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Slows down password guessing over HTTP.
 const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
 
@@ -113,8 +116,15 @@ impl Auth {
     /// Answers [`RELOAD_USERS_REQUEST`](super::RELOAD_USERS_REQUEST): the revision that is in force after a refresh.
     pub(crate) async fn follow_change(&self) -> u64 {
         self.refresh().await;
-        let _installed = self.installing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.users.revision()
+        let revision = {
+            let _installed = self.installing.lock().unwrap_or_else(PoisonError::into_inner);
+            self.users.revision()
+        };
+        // After a restart without a majority, the node has only the users up to its stored commit index.
+        if let Some(first) = self.cluster.replicas.first() {
+            let _ = tokio::time::timeout(SYNC_TIMEOUT, first.group().sync_commit_index()).await;
+        }
+        revision
     }
 
     /// Loads every change that has been acknowledged on any node. Returns whether that succeeded.

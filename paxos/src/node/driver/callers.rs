@@ -146,6 +146,7 @@ impl Callers {
                 Answer::Saved(result) => result,
                 _ => Err(SnapshotError::Stopped(shared.stop_reason())),
             }),
+            Caller::Sync(reply) => reply.answer(matches!(answer, Answer::Synced)),
         }
     }
 

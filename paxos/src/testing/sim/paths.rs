@@ -56,7 +56,7 @@ paths! {
         AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying Inquire Adopt
         Keep Dismiss MachineWaits FilesLost TrustCopy
     }
-    Request { Propose Read ChangeMembership Transfer SaveSnapshot }
+    Request { Propose Read ChangeMembership Transfer SaveSnapshot SyncCommitIndex }
     Read { Linearizable Lease Bounded Stale }
     Query { One Many Barrier Inspect }
     JobKind {
@@ -68,7 +68,8 @@ paths! {
         RestoreInterrupted
     }
     Answer<'_> {
-        Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Refused ReadersBusy Unknown
+        Applied Read Changed Transferred Saved Synced Rejected Skipped Left Abandoned Stopped Refused ReadersBusy
+        Unknown
     }
     Notice { Leader Membership Stranger Peers Departed Compared Tombstone Listed Repair Standby CopyConfirmed }
 }
@@ -85,6 +86,8 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         path if ["Event::MachineWaits", "Done::RestoreInterrupted", "Notice::Standby"].contains(&path) => {
             false
         }
+        // The simulation of `kvstore` covers them.
+        "Request::SyncCommitIndex" | "Answer::Synced" => false,
         // The simulation of services covers the graceful shutdown, and an operator's requests about the state.
         path => ![
             "Event::StopApplying",

@@ -59,6 +59,7 @@ pub(crate) enum Kind {
     Transfer,
     /// The snapshot must include this slot.
     Snapshot(Slot),
+    Sync,
 }
 
 #[derive(Default)]
@@ -94,6 +95,7 @@ impl Requests {
             Request::ChangeMembership { .. } => Kind::Change,
             Request::Transfer { .. } => Kind::Transfer,
             Request::SaveSnapshot => Kind::Snapshot(monitor.machine.applied),
+            Request::SyncCommitIndex => Kind::Sync,
         };
         cx.trace(|| format!("request #{}: {kind:?}", token.0));
         self.open.insert(token, kind);
@@ -190,8 +192,8 @@ impl Requests {
                 );
                 Ok(())
             }
-            (Kind::Snapshot(_), Answer::Saved(Err(_))) => Ok(()),
-            (Kind::Transfer | Kind::Snapshot(_), Answer::Unknown) if self.is_stopping => Ok(()),
+            (Kind::Snapshot(_), Answer::Saved(Err(_))) | (Kind::Sync, Answer::Synced) => Ok(()),
+            (Kind::Transfer | Kind::Snapshot(_) | Kind::Sync, Answer::Unknown) if self.is_stopping => Ok(()),
             _ => Err(Violation::new(
                 "host",
                 format!("{id} gives {token:?} an answer that does not fit {kind:?}"),
