@@ -159,8 +159,14 @@ fn an_operator_logs_in_on_a_node_whose_first_group_refuses_clients() {
 
     let mut operator = eventually("a login that is not only for the status", || {
         let mut client = Client::of_node(cluster.resp[0]);
-        let replies = ["AUTH secret", "ACL WHOAMI"].map(|line| client.say(line));
-        if replies == ["+OK", r#"$7 "default""#] { Ok(client) } else { Err(replies) }
+        // A login that fails with `-LOADING` closes the connection.
+        for (line, expected) in [("AUTH secret", "+OK"), ("ACL WHOAMI", r#"$7 "default""#)] {
+            let reply = client.say(line);
+            if reply != expected {
+                return Err(reply);
+            }
+        }
+        Ok(client)
     });
     wait_for_condition(&mut operator, "copied");
     assert!(!operator.say("KV.BACKUP RESCUE").starts_with('-'));
