@@ -60,22 +60,12 @@ pub(super) fn is_empty(directory: &Path) -> bool {
 }
 
 /// Journals are named `NUMBER.jnl`. All but the newest were synced when they were closed.
-fn oldest_first(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn newest(directory: &Path) -> io::Result<PathBuf> {
     let number = |path: &PathBuf| path.file_name()?.to_str()?.strip_suffix(".jnl")?.parse::<u64>().ok();
     let entries = with_descriptors(|| fs::read_dir(directory))?;
-    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.retain(|path| number(path).is_some());
-    paths.sort_by_key(number);
-    Ok(paths)
-}
-
-/// Whether there is a journal before the newest one.
-pub(super) fn has_older(directory: &Path) -> bool {
-    oldest_first(directory).is_ok_and(|journals| journals.len() > 1)
-}
-
-pub(super) fn newest(directory: &Path) -> io::Result<PathBuf> {
-    oldest_first(directory)?.pop().ok_or_else(|| {
+    let paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let newest = paths.into_iter().filter(|path| number(path).is_some()).max_by_key(number);
+    newest.ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, format!("{} has no journal", directory.display()))
     })
 }

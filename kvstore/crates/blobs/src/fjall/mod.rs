@@ -3,7 +3,6 @@
 
 mod error;
 mod journal;
-mod names;
 mod version;
 
 use std::{
@@ -11,7 +10,7 @@ use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Mutex, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -26,15 +25,14 @@ use fjall::{
 };
 use paxos::internal::directory::{check_file, has_data, with_descriptors};
 
-use self::{
-    error::to_io,
-    names::{FILE_BYTES, Names, Reserving},
-};
+use self::error::to_io;
 use crate::{BlobId, BlobStore, files, store::MAX_OPEN_FILES};
 
 /// Up to five memtables are in memory: the active one, two that wait for the disk, and two that are written
 /// but not yet released.
 const MEMTABLE_BYTES: u64 = 8 << 20;
+/// fjall starts the next blob file once one has this size.
+const FILE_BYTES: u64 = 32 << 20;
 /// The size of fjall's block cache, which is meant for its index. The caller has its own cache of blobs.
 const CACHE_BYTES: u64 = 16 << 20;
 /// The share of garbage at which a blob file is rewritten. Trades space against write amplification.
@@ -55,7 +53,6 @@ pub struct FjallBlobs {
     directory: PathBuf,
     blobs: Keyspace,
     database: Database,
-    names: Arc<Names>,
     /// The size of the blobs deleted since the last full compaction.
     garbage: AtomicU64,
     /// The bytes put since `put` last sealed the memtable.
@@ -68,29 +65,15 @@ impl FjallBlobs {
         check_format(directory)?;
         protect_blobs(directory)?;
         version::verify_all(directory)?;
-        // fjall's workers would flush an older journal at once, before any names can be reserved.
-        if journal::has_older(directory) {
-            let store = Self::with_workers(directory, 0)?;
-            store.reserve(0)?;
-            let tree = &store.blobs.tree;
-            tree.flush(&tree.get_flush_lock(), 0).map_err(|error| to_io(error.into()))?;
-        }
-        // One thread flushes while the other compacts.
-        Self::with_workers(directory, 2)
-    }
-
-    fn with_workers(directory: &Path, workers: usize) -> io::Result<Self> {
-        let names = Names::new(directory.join("keyspaces"));
         let open = || {
-            let filter = Arc::new(Reserving::new(Arc::clone(&names)));
             Database::builder(directory)
                 .cache_size(CACHE_BYTES)
                 .max_cached_files(Some(MAX_OPEN_FILES as usize - OTHER_FILES))
                 .max_journaling_size(64 << 20)
                 .journal_compression(CompressionType::None)
                 .manual_journal_persist(true)
-                .with_compaction_filter_factories(Arc::new(move |_| Some(filter.clone())))
-                .worker_threads_unchecked(workers)
+                // One thread flushes while the other compacts.
+                .worker_threads(2)
                 .open()
         };
         let mut database = open();
@@ -110,12 +93,7 @@ impl FjallBlobs {
         sync_directories(directory)?;
         // The count of garbage is not stored, so assume that the last process left some.
         let garbage = AtomicU64::new(blobs.disk_space());
-        Ok(Self { directory: directory.to_owned(), blobs, database, names, garbage, unsealed: Mutex::new(0) })
-    }
-
-    /// Must precede each write, with its size, because any write can start a flush.
-    fn reserve(&self, added: u64) -> io::Result<()> {
-        self.names.reserve(self.database.write_buffer_size() + added)
+        Ok(Self { directory: directory.to_owned(), blobs, database, garbage, unsealed: Mutex::new(0) })
     }
 
     /// Starts a flush. A worker that cannot open a file fails until the store is reopened, so this first waits for descriptors.
@@ -145,7 +123,6 @@ impl FjallBlobs {
     /// Writes the memtable to disk. fjall also takes this opportunity to delete the files that compactions
     /// have replaced.
     fn flush(&self) -> fjall::Result<()> {
-        self.reserve(0)?;
         // fjall does not flush an empty memtable, so write a tombstone first.
         self.blobs.remove(UNUSED_KEY)?;
         self.seal()?;
@@ -275,7 +252,6 @@ impl BlobStore for FjallBlobs {
             batch.insert(&self.blobs, to_key(id), blob);
         }
         let bytes = blobs.iter().map(|(_, blob)| blob.len() as u64).sum();
-        self.reserve(bytes)?;
         batch.commit().map_err(to_io)?;
         self.throttle(bytes).map_err(to_io)
     }
@@ -292,15 +268,13 @@ impl BlobStore for FjallBlobs {
             garbage += u64::from(self.blobs.size_of(key).ok().flatten().unwrap_or(0));
             batch.remove(&self.blobs, key);
         }
-        self.reserve(0)?;
         batch.commit().map_err(to_io)?;
         self.garbage.fetch_add(garbage, Relaxed);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.database.persist(PersistMode::SyncAll).map_err(to_io)?;
-        self.names.sync()
+        self.database.persist(PersistMode::SyncAll).map_err(to_io)
     }
 
     fn list(&self, from: BlobId, limit: usize) -> io::Result<Vec<BlobId>> {
@@ -365,49 +339,21 @@ mod tests {
         assert!(files() < 1 << 20, "{} bytes remain", files());
     }
 
-    /// The blob files that have data, or those that have none.
-    fn blob_files(directory: &Path, has_data: bool) -> Vec<PathBuf> {
-        let paths = directory.join("keyspaces/1/blobs").read_dir().unwrap().map(|it| it.unwrap().path());
-        paths.filter(|path| path.metadata().is_ok_and(|it| (it.len() > 0) == has_data)).collect()
-    }
-
     #[test]
-    #[ignore = "slow"]
-    fn flushes_and_compactions_fill_only_files_that_were_reserved() {
-        let directory = tempfile::tempdir().unwrap();
-        let id = |number| BlobId::new(0, number);
-        for start in [0, 100] {
-            let store = FjallBlobs::open(directory.path()).unwrap();
-            for number in (start..start + 100).step_by(2) {
-                store.put(&[(id(number), &[1; 200]), (id(number + 1), &[2; 200])]).unwrap();
-                store.delete(&[id(number.saturating_sub(1))]).unwrap();
-                let known = [false, true].map(|has_data| blob_files(directory.path(), has_data)).concat();
-                assert!(blob_files(directory.path(), false).len() < 50);
-                store.flush().unwrap();
-                if number % 10 == 0 {
-                    store.blobs.major_compact().unwrap();
-                }
-                assert!(
-                    blob_files(directory.path(), true).iter().all(|file| known.contains(file)),
-                    "{number}"
-                );
-            }
-        }
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn an_older_journal_is_flushed_before_the_workers_start() {
+    fn an_older_journal_is_read_and_the_empty_blob_files_of_release_0_3_0_are_deleted() {
         let directory = tempfile::tempdir().unwrap();
         let id = BlobId::new(0, 1);
-        let store = FjallBlobs::with_workers(directory.path(), 0).unwrap();
+        let store = FjallBlobs::open(directory.path()).unwrap();
         store.put(&[(id, &[7; 1000])]).unwrap();
         store.sync().unwrap();
+        let blobs = store.blobs.path().join("blobs");
         drop(store);
         // As after a crash between the start of the next journal and the flush.
         fs::write(directory.path().join("1.jnl"), []).unwrap();
+        (0..8).for_each(|number| fs::write(blobs.join(number.to_string()), []).unwrap());
         let store = FjallBlobs::open(directory.path()).unwrap();
-        assert_eq!((store.blobs.sealed_memtable_count(), store.blobs.blob_file_count()), (0, 1));
+        store.flush().unwrap();
         assert_eq!(store.get(id).unwrap().unwrap(), [7; 1000][..]);
+        assert_eq!((store.blobs.blob_file_count(), blobs.join("7").exists()), (1, false));
     }
 }
