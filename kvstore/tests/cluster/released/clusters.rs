@@ -90,6 +90,8 @@ struct Stopped {
     data: PathBuf,
     archive: String,
     expected: Json,
+    /// Whether the archive records if a base is from a leader that had diverged, as it does from 0.2.6 on.
+    records_disputes: bool,
     _directory: tempfile::TempDir,
 }
 
@@ -102,6 +104,7 @@ impl Stopped {
             nodes: Processes::new(directory.path()),
             archive: format!("file://{}/archive", data.display()),
             expected: serde_json::from_slice(&expected).expect("JSON"),
+            records_disputes: commit == "b2e4e3e5",
             data,
             _directory: directory,
         }
@@ -164,8 +167,9 @@ impl Stopped {
         }
         assert_eq!(keys(4), self.expected["sharded"]);
 
-        // These releases do not record whether their bases are from a leader that had diverged.
-        eventually("a new base", || self.newest_base().filter(|newest| *newest > base).ok_or(base));
+        if !self.records_disputes {
+            eventually("a new base", || self.newest_base().filter(|newest| *newest > base).ok_or(base));
+        }
         self.nodes.kill_all();
     }
 
@@ -180,8 +184,8 @@ impl Stopped {
 #[test]
 fn the_stopped_clusters_of_earlier_releases_start_with_all_their_data() {
     let _ports = reserve_recorded_ports();
-    // Releases 0.2.2 to 0.2.5.
-    for commit in ["5ef03584", "518f83f3", "458d6b5e", "ae6a10f4"] {
+    // Releases 0.2.6 back to 0.2.2.
+    for commit in ["b2e4e3e5", "ae6a10f4", "458d6b5e", "518f83f3", "5ef03584"] {
         println!("release {commit}");
         let mut stopped = Stopped::unpack(commit);
         stopped.restore_the_archive();

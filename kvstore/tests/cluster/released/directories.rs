@@ -120,8 +120,8 @@ fn dump(client: &mut Connection) -> Vec<String> {
     [lines, libraries].concat()
 }
 
-/// Starts a node on `folder`, and returns its dump once the cluster has the newest version and an identity.
-fn open(folder: &Path, flags: &str) -> Vec<String> {
+/// Starts a node on `folder`, and connects to it once the cluster has the newest version and an identity.
+fn start(folder: &Path, flags: &str, password: Option<&str>) -> (Processes, Connection) {
     let ports = free_ports(3);
     let [peer, resp, http] = [0, 1, 2].map(|at| format!("{HOST}:{}", ports[at]));
     let data = folder.join("data");
@@ -132,10 +132,16 @@ fn open(folder: &Path, flags: &str) -> Vec<String> {
     } else {
         command.args(["--cluster", &format!("1={peer}"), "--restore"]).arg(folder.join("backup"));
     }
+    if let Some(password) = password {
+        let file = folder.join("password");
+        fs::write(&file, password).expect("the password is written");
+        command.arg("--password-file").arg(file);
+    }
     let mut nodes = Processes::new(folder);
     nodes.start(1, command.args(flags.split(' ')).stdin(Stdio::null()).stdout(Stdio::null()));
-    let client = redis::Client::open(format!("redis://{resp}/")).expect("an address");
-    let mut client = eventually("the node is upgraded", || {
+    let login = password.map(|password| format!(":{password}@")).unwrap_or_default();
+    let client = redis::Client::open(format!("redis://{login}{resp}/")).expect("an address");
+    let client = eventually("the node is upgraded", || {
         let mut client = client.get_connection().map_err(|error| error.to_string())?;
         let status: String = cmd("KV.STATUS").query(&mut client).map_err(|error| error.to_string())?;
         let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
@@ -144,7 +150,7 @@ fn open(folder: &Path, flags: &str) -> Vec<String> {
         let is_upgraded = status["level"] == ClusterVersion::NEWEST.0 && status["identity"].is_string();
         if is_upgraded && status["ready"] == true { Ok(client) } else { Err(status.to_string()) }
     });
-    dump(&mut client)
+    (nodes, client)
 }
 
 fn assert_opens_whole(commit: &str, folders: &[(&str, bool, &str)]) {
@@ -152,12 +158,13 @@ fn assert_opens_whole(commit: &str, folders: &[(&str, bool, &str)]) {
         let directory = unpack(commit, &[name]);
         let folder = directory.path().join(name);
         let expected = fs::read_to_string(folder.join("expected")).expect("the archive has a dump");
-        for start in ["first", "second"] {
-            let found = open(&folder, flags);
+        for ordinal in ["first", "second"] {
+            let (_node, mut client) = start(&folder, flags, None);
+            let found = dump(&mut client);
             for (found, expected) in found.iter().zip(expected.lines()) {
-                assert_eq!(found, expected, "{name}, at the {start} start");
+                assert_eq!(found, expected, "{name}, at the {ordinal} start");
             }
-            assert_eq!(found.len(), expected.lines().count(), "{name}, at the {start} start");
+            assert_eq!(found.len(), expected.lines().count(), "{name}, at the {ordinal} start");
         }
     }
 }
@@ -196,4 +203,28 @@ fn the_data_of_0_2_5_opens_whole() {
 #[test]
 fn the_data_of_0_2_6_opens_whole() {
     assert_opens_whole("b2e4e3e5", &FOLDERS);
+}
+
+#[test]
+fn the_data_of_0_3_0_opens_whole() {
+    assert_opens_whole("2d3f1573", &FOLDERS);
+}
+
+/// The folder `password` has the `data` of a node that ran with the password `first`, and took no snapshot.
+#[cfg(feature = "wal")]
+#[test]
+fn the_files_and_the_log_entries_that_0_3_0_has_added_are_read() {
+    let directory = unpack("2d3f1573", &["password"]);
+    // The default user gets a new password only if `last-password` records another one.
+    let (node, mut client) = start(&directory.path().join("password"), "--storage wal", Some("second"));
+    // These lines show that the node has read `peer-keys` and `origin`.
+    for line in ["no longer accepts the previous password", "the copied files may vote"] {
+        eventually(line, || node.log(1).contains(line).then_some(()).ok_or_else(|| node.log(1)));
+    }
+    assert!(!node.log(1).contains("callers without the password"), "{}", node.log(1));
+
+    // At cluster version 9, a script has stored the reply of a `PUBLISH` to two subscribers. Of two
+    // transactions, the second has watched a key that was created and removed again.
+    let values: Vec<Option<u8>> = ask(&mut client, "MGET", &["receivers", "committed", "aborted"]);
+    assert_eq!(values, [Some(2), Some(1), None]);
 }
