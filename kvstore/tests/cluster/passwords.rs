@@ -101,6 +101,27 @@ fn only_a_changed_file_gives_the_default_user_its_password() {
 }
 
 #[test]
+fn hold_level_keeps_the_peer_port_open_after_an_upgrade_from_0_2_6() {
+    let mut cluster = Cluster::new(1, &[]);
+    give(&mut cluster, "secret");
+    cluster.start_node(1);
+    execute(&cluster, 1, "secret", "INCR n");
+    assert!(cluster.terminate(1).success());
+    // Release 0.2.6 has no such file.
+    fs::remove_file(cluster.data_dir(1).join("peer-keys")).unwrap();
+
+    cluster.flags.push("--hold-level".into());
+    cluster.start_node(1);
+    let logs = |cluster: &Cluster, text: &str| {
+        eventually(text, || cluster.log(1).contains(text).then_some(()).ok_or_else(|| cluster.log(1)));
+    };
+    logs(&cluster, "does not require the password yet, because this node holds a rollback open");
+    cluster.flags.pop();
+    restart(&mut cluster, 1);
+    logs(&cluster, "the peer port no longer accepts callers without the password");
+}
+
+#[test]
 fn a_restore_gives_the_default_user_the_password_of_the_new_cluster() {
     for rules in ["nopass", "off >lost", ">lost"] {
         let old = Cluster::start(1, &[]);

@@ -17,8 +17,12 @@ use crate::{
     load::{Load, check},
 };
 
-/// Release 0.2.6, which has cluster version 8.
-const LAST: &str = "b2e4e3e5";
+/// The commit of the last release.
+const LAST: &str = "2d3f1573";
+const LAST_VERSION: &str = "0.3.0";
+/// The newest cluster version of both releases. Once this release has a newer one, its nodes need
+/// `--hold-level` before a rollback.
+const CLUSTER_VERSION: u16 = 9;
 
 /// The binary of the last release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released() -> Option<PathBuf> {
@@ -142,6 +146,16 @@ impl Mixed {
         }
     }
 
+    /// Waits until all nodes report this version of the program, and [`CLUSTER_VERSION`].
+    fn all_run(&self, version: &str) {
+        for node in 1..=3 {
+            eventually(&format!("node {node} runs {version}"), || match self.status(node)? {
+                status if status["version"] == version && status["level"] == CLUSTER_VERSION => Ok(()),
+                status => Err(status.to_string()),
+            });
+        }
+    }
+
     /// Waits until all replicas report the same applied slot and digest.
     fn replicas_agree(&self) {
         eventually("the replicas agree", || {
@@ -198,6 +212,7 @@ fn types_in_both_releases(storage: &str) {
     };
     let new = Path::new(program());
     let mut cluster = Mixed::start(&released, storage);
+    cluster.all_run(LAST_VERSION);
     let load = begin(&cluster);
     let send = |cluster: &Mixed, node: usize, commands: &[Words]| {
         // Wait until the cluster version supports all types.
@@ -211,23 +226,21 @@ fn types_in_both_releases(storage: &str) {
         }
         pipeline.exec(&mut client).expect("every command succeeds");
     };
-    // Hold the cluster version, since raising it would prevent the rollback.
-    cluster.replace(1, new, &["--hold-level"]);
+    cluster.replace(1, new, &[]);
     send(&cluster, 1, &everything::before());
-    cluster.replace(2, new, &["--hold-level"]);
+    cluster.replace(2, new, &[]);
     send(&cluster, 3, &everything::after());
-    cluster.replace(3, new, &["--hold-level"]);
+    cluster.replace(3, new, &[]);
+    cluster.all_run(env!("CARGO_PKG_VERSION"));
     for node in 1..=3 {
         cluster.replace(node, &released, &[]);
     }
+    cluster.all_run(LAST_VERSION);
     cluster.replicas_agree();
     for node in 1..=3 {
         cluster.replace(node, new, &[]);
     }
-    eventually("the cluster version is raised", || match cluster.status(1)? {
-        status if status["level"] == kvstore::engine::ClusterVersion::NEWEST.0 => Ok(()),
-        status => Err(status.to_string()),
-    });
+    cluster.all_run(env!("CARGO_PKG_VERSION"));
     end(&cluster, load);
 }
 
@@ -238,11 +251,11 @@ fn each_release_catches_up_from_the_other_by_log_and_by_snapshot() {
     let Some(released) = released() else {
         return;
     };
-    let programs = [(released.as_path(), &[][..]), (Path::new(program()), &["--hold-level"][..])];
+    let current = Path::new(program());
     let mut cluster = Mixed::start(&released, "wal");
-    for [(sender, sender_flags), (receiver, receiver_flags)] in [programs, [programs[1], programs[0]]] {
+    for (sender, receiver) in [(released.as_path(), current), (current, &released)] {
         if sender != released {
-            (1..=2).for_each(|node| cluster.replace(node, sender, sender_flags));
+            (1..=2).for_each(|node| cluster.replace(node, sender, &[]));
         }
         for by_snapshot in [false, true] {
             cluster.kill(3);
@@ -259,12 +272,12 @@ fn each_release_catches_up_from_the_other_by_log_and_by_snapshot() {
                         status => Err(status.to_string()),
                     });
                     cluster.stop(node);
-                    cluster.run(node, sender, sender_flags);
+                    cluster.run(node, sender, &[]);
                 }
                 std::fs::remove_dir_all(cluster.directory.path().join("node-3")).unwrap();
             }
             let logged = cluster.log(3).len();
-            cluster.run(3, receiver, receiver_flags);
+            cluster.run(3, receiver, &[]);
             cluster.all_are_ready();
             cluster.replicas_agree();
             assert_eq!(cluster.log(3)[logged..].contains("received a peer's snapshot"), by_snapshot);
@@ -283,30 +296,28 @@ fn a_cluster_with_a_password_is_upgraded_and_rolled_back_under_load() {
     let password = ["--password-file", file.path().to_str().unwrap()];
     let mut cluster = Mixed::start_as(":secret@", &released, "wal", &password);
     let load = begin(&cluster);
-    let shows = |cluster: &Mixed, node, alarm: &str| {
-        eventually(&format!("node {node} is ready, and shows {alarm:?}"), || match cluster.status(node)? {
-            status if status["ready"] == true && status["alarms"].to_string().contains(alarm) => Ok(()),
-            status => Err(status.to_string()),
-        });
-    };
     let held = [&password[..], &["--hold-level"]].concat();
-    for (program, flags, alarm) in
-        [(current, &held[..], "holds a rollback open"), (&released, &password, ""), (current, &password, "")]
-    {
-        for node in 1..=3 {
-            cluster.stop(node);
-            cluster.run(node, program, flags);
-            shows(&cluster, node, alarm);
-        }
+    for (program, flags) in [(current, &held[..]), (&released, &password), (current, &password)] {
+        (1..=3).for_each(|node| cluster.replace(node, program, flags));
     }
-    cluster.all_are_ready();
     end(&cluster, load);
+    for node in 1..=3 {
+        assert!(!cluster.log(node).contains("peer port"), "the port was open:\n{}", cluster.log(node));
+    }
 
+    // An empty node of the last release can still join, but only with the password.
     cluster.stop(3);
-    // Its data has a cluster version that the last release cannot load.
+    std::fs::remove_dir_all(cluster.directory.path().join("node-3")).unwrap();
+    cluster.run(3, &released, &[]);
+    eventually("node 3 is refused", || match cluster.status(1)? {
+        status if status["alarms"].to_string().contains("node 3 does not prove a password") => Ok(()),
+        status => Err(status.to_string()),
+    });
+    cluster.kill(3);
     std::fs::remove_dir_all(cluster.directory.path().join("node-3")).unwrap();
     cluster.run(3, &released, &password);
-    shows(&cluster, 1, "node 3 does not prove a password");
+    cluster.all_are_ready();
+    cluster.replicas_agree();
 }
 
 #[cfg(feature = "wal")]
@@ -326,7 +337,7 @@ fn the_last_release_answers_a_copy_and_neither_an_upgrade_nor_a_rollback_looks_l
     cluster.stop(1);
     crate::own_files::move_to_a_copy(&cluster.directory.path().join("node-1"));
     cluster.run(1, current, &[]);
-    eventually("the earlier release shows the wait", || {
+    eventually("the last release shows the wait", || {
         let output = Command::new(&released).args(["status", "--endpoints", &cluster.address(1, 1)]).output();
         let text = String::from_utf8_lossy(&output.expect("status runs").stdout).into_owned();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");

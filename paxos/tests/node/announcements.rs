@@ -6,7 +6,7 @@ use paxos::{
     Identity,
     alarm::AlarmKind,
     peers::Announcement,
-    service::{Error, Handle, IdempotencyKey, Machine, Origin, Replica},
+    service::{Error, Handle, IdempotencyKey, Machine, Origin, PipelineError, Replica, Response},
     wire::Frames,
 };
 use tokio::time::sleep;
@@ -73,7 +73,7 @@ async fn call_with_key(words: Handle<Words>) -> Result<usize, Error> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_refuses_a_peer_before_the_last_release_until_it_is_upgraded() {
+async fn a_service_refuses_a_peer_before_0_2_6_until_it_is_upgraded() {
     let cases: [(&str, &[u8], bool); 5] = [
         ("0.2.2 to 0.2.4", b"PSVC\x01\0\0\0", true),
         ("0.2.5", b"PSVC\x01\0\0\0\x01", true),
@@ -107,6 +107,35 @@ async fn a_service_refuses_a_peer_before_the_last_release_until_it_is_upgraded()
     }
 }
 
+async fn call_in_a_pipeline(words: &Handle<Words>) -> Result<usize, PipelineError> {
+    let (mut pipeline, mut responses) = words.pipeline();
+    pipeline.call((), &"a".into()).await?;
+    let Some((_, Response::Reply((), count))) = responses.next().await? else { panic!("no reply") };
+    Ok(count)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_is_refused_until_no_node_runs_0_2_6() {
+    let mut cluster = Cluster::start().await;
+    let words = restart_as_service(&mut cluster, 1).await;
+    for node in [2, 3] {
+        restart_as_service(&mut cluster, node).await;
+    }
+    sleep(Duration::from_secs(5)).await;
+    cluster.nodes[&3].announce(&b"PSVC\x01\0\0\0\x01\x01"[..]).unwrap();
+    sleep(Duration::from_secs(1)).await;
+    for count in 1..=2 {
+        // A logged command of a pipeline would rule out a rollback, and end the refusals.
+        let refusal = call_in_a_pipeline(&words).await.unwrap_err();
+        assert!(refusal.to_string().contains("but node 3 runs 0.2.6"), "{refusal}");
+        assert_eq!(words.call(&"a".into()).await, Ok(count));
+    }
+
+    restart_as_service(&mut cluster, 3).await;
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(call_in_a_pipeline(&words).await, Ok(3));
+}
+
 /// A digest report in a frame of kind 255, encoded by hand from the documented format.
 fn plain_report(sender: Identity, cost_nanos: u64) -> Frames {
     let mut body = [sender.cluster.0, sender.node.0, sender.storage.0].map(u64::to_le_bytes).concat();
@@ -120,7 +149,7 @@ fn plain_report(sender: Identity, cost_nanos: u64) -> Frames {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_announces_nothing_is_refused_at_a_report_of_a_release_before_the_last() {
+async fn a_peer_that_announces_nothing_is_refused_at_a_report_of_a_release_before_0_2_6() {
     let mut cluster = Cluster::start().await;
     // Release 0.2.6 marks the cost of the copy that it sends of each report.
     for (cost_nanos, refused) in [(999_983, &[][..]), (1_000, &[3])] {

@@ -23,8 +23,8 @@ use crate::{
     watches::{MINUTE, put},
 };
 
-/// Release 0.2.6.
-const LAST: &str = "b2e4e3e5";
+/// Release 0.3.0.
+const LAST: &str = "2d3f1573";
 
 /// A cluster of the last release's build of an example, and the program to start on each node in turn.
 pub(crate) fn released(name: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {

@@ -3,7 +3,6 @@
 use std::{
     io::{self, BufRead as _, BufReader, Write as _},
     net::TcpStream,
-    path::PathBuf,
     process::Command,
     time::Duration,
 };
@@ -57,7 +56,7 @@ fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
 
 #[test]
 #[ignore = "needs tools"]
-fn a_pipeline_is_refused_until_no_node_runs_the_last_release() {
+fn the_pipelines_of_either_release_work_throughout_an_upgrade_and_a_rollback() {
     let Some((mut cluster, steps)) = released("tickets") else { return };
     let ports = free_ports(3);
     let flags = |node: usize| format!("--lines {HOST}:{}", ports[node - 1]);
@@ -65,24 +64,21 @@ fn a_pipeline_is_refused_until_no_node_runs_the_last_release() {
         cluster.start(node, &format!("{} {}", cluster.members(), flags(node)));
     }
     cluster.wait_until_healthy();
-    let mut replace = |(node, program): &(usize, PathBuf)| {
-        cluster.stop(*node);
-        cluster.program = program.clone();
-        cluster.start(*node, &flags(*node));
-        cluster.wait_until_healthy();
+    let mut last = 0;
+    let mut draw_at_each_node = || {
+        for port in &ports {
+            last += 1;
+            assert_eq!(draw(*port), format!("{last}\n"));
+        }
     };
-    assert_eq!(draw(ports[0]), "1\n");
-    replace(&steps[0]);
-    replace(&steps[1]);
-    eventually("but node 3 runs 0.2.6", || draw(ports[0]));
-    assert_eq!(draw(ports[2]), "2\n");
-
-    // Nothing has been logged that rules out a rollback.
-    replace(&steps[3]);
-    assert_eq!(draw(ports[0]), "3\n");
-    replace(&steps[0]);
-    replace(&steps[2]);
-    eventually("4\n", || draw(ports[1]));
+    draw_at_each_node();
+    for (node, program) in steps {
+        cluster.stop(node);
+        cluster.program = program;
+        cluster.start(node, &flags(node));
+        cluster.wait_until_healthy();
+        draw_at_each_node();
+    }
 }
 
 /// Each client of its own listener receives the protocol that it has negotiated.

@@ -1,4 +1,4 @@
-//! The password on the peer port of real processes: adding it, changing it, and upgrading from release 0.2.6.
+//! The password on the peer port of real processes: adding it, changing it, and upgrading with it.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -173,38 +173,62 @@ async fn several_initial_members_with_another_password_do_not_start_their_cluste
     (1..=3).for_each(|node| wait_until_ready(&cluster, node));
 }
 
+/// Restarts a node so that it proves no password, as one of release 0.2.6 does.
+fn restart_without_keys(cluster: &mut Cluster, node: usize) {
+    cluster.kill(node);
+    fs::remove_file(cluster.path(&format!("{node}/peer-keys"))).unwrap();
+    restart(cluster, node, "", "");
+}
+
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools"]
-async fn the_last_release_is_admitted_until_the_upgrade_is_final() {
-    let Some((mut cluster, steps)) = released("coordinator") else { return };
+#[ignore = "slow"]
+async fn nodes_and_handles_without_the_password_are_admitted_until_no_node_allows_them() {
+    let mut cluster = Cluster::new("coordinator");
     bootstrap(&mut cluster, "secret");
-    // It speaks as a handle of the last release does.
-    let old_handle = connect(&cluster, "").await;
-    let new = steps[0].1.clone();
-    let old = cluster.program.clone();
-    for (node, program) in steps {
-        let flags = if program == new { "--allow-unauthenticated-peers" } else { "" };
-        cluster.program = program;
-        restart(&mut cluster, node, "secret", flags);
-        put(&old_handle, "key", 0).await;
-    }
-    cluster.program.clone_from(&new);
-    for node in 1..=3 {
-        put(&old_handle, "key", 0).await;
+    (1..=3).for_each(|node| restart(&mut cluster, node, "secret", "--allow-unauthenticated-peers"));
+    let handle = connect(&cluster, "").await;
+    restart_without_keys(&mut cluster, 1);
+    put(&handle, "key", 0).await;
+
+    for node in 1..=2 {
         restart(&mut cluster, node, "secret", "");
-        if node < 3 {
-            wait_for(&cluster, node, "secret", OPEN);
-        }
+        wait_for(&cluster, node, "secret", "holds a rollback open");
+        put(&handle, "key", 0).await;
     }
+    restart(&mut cluster, 3, "secret", "");
     wait_until_closed(&cluster, "secret");
     assert!(is_refused(&cluster, "").await);
     put(&connect(&cluster, "secret").await, "key", 0).await;
+}
 
-    // A rollback of all nodes at once needs no flag, and neither does the upgrade after it.
-    (1..=3).for_each(|node| cluster.kill(node));
-    cluster.program = old;
+#[test]
+#[ignore = "slow"]
+fn an_upgrade_after_a_rollback_to_0_2_6_opens_the_peer_port_again() {
+    let mut cluster = Cluster::new("coordinator");
     bootstrap(&mut cluster, "secret");
-    cluster.program = new;
-    restart(&mut cluster, 1, "secret", "");
+    (1..=3).for_each(|node| cluster.kill(node));
+    // Release 0.2.6 leaves `peer-keys` behind, but writes the manifest without the final empty line.
+    let manifest = cluster.path("1/coordinator.json");
+    let text = fs::read_to_string(&manifest).unwrap();
+    fs::write(&manifest, format!("{}\n", text.trim_end())).unwrap();
+    cluster.start(1, &login(&cluster, "secret"));
+    restart_without_keys(&mut cluster, 2);
     wait_for(&cluster, 1, "secret", OPEN);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools"]
+async fn the_peer_port_requires_the_password_throughout_an_upgrade_and_a_rollback() {
+    let Some((mut cluster, steps)) = released("coordinator") else { return };
+    bootstrap(&mut cluster, "secret");
+    let handle = connect(&cluster, "secret").await;
+    for (node, program) in steps {
+        cluster.program = program;
+        restart(&mut cluster, node, "secret", "");
+        put(&handle, "key", 0).await;
+        assert!(is_refused(&cluster, "").await);
+    }
+    for node in 1..=3 {
+        assert!(!cluster.log(node).contains("peer port"), "the port was open:\n{}", cluster.log(node));
+    }
 }
