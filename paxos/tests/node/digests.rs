@@ -76,7 +76,7 @@ impl<const STABLE: bool> Shops<STABLE> {
     async fn fork(&mut self, disk: &Disk) -> (Vec<Group>, Group) {
         let groups = self.bootstrap([600; 3]).await;
         Self::typed(&groups[0]).propose(&1).await.unwrap();
-        sleep(Duration::from_mins(1)).await;
+        sleep(Duration::from_secs(30)).await;
         let fourth = self.start(disk, 0).await;
         let version = groups[0].membership().borrow().version;
         let add = Change::AddLearner { node: NodeId(4), address: "node-4".into() };

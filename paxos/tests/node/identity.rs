@@ -24,7 +24,9 @@ use crate::{
 };
 
 /// Long enough for several elections.
-const SETTLE: Duration = Duration::from_secs(30);
+const SETTLE: Duration = Duration::from_secs(5);
+/// The length of an outage, and of a wait that shows that something does not happen.
+const LONG: Duration = Duration::from_secs(30);
 
 async fn with_data(config: Config) -> (Cluster, GroupIdentity) {
     let cluster = Cluster::start_with_snapshots(config).await;
@@ -93,7 +95,7 @@ async fn a_group_without_an_identity_acquires_one() {
     unpinned.replica.pin_storages = false;
     let mut cluster = Cluster::start_with(unpinned).await;
     cluster.group(1).propose(text("old")).await.unwrap();
-    sleep(SETTLE).await;
+    sleep(LONG).await;
     assert_eq!(cluster.group(1).identity(), None);
     cluster.config = config();
     for node in 1..=3 {
@@ -129,11 +131,11 @@ async fn a_second_bootstrap_stays_apart_from_the_first_and_both_report_it() {
 
         cluster.start_node(2).await;
         cluster.start_node(3).await;
-        sleep(SETTLE).await;
+        sleep(LONG).await;
         assert_eq!([cluster.list(2).await, cluster.list(3).await], ["old", "old"]);
         assert_eq!(cluster.list(1).await, expected);
         assert!(foreigners(&cluster, 2) == [1] && !foreigners(&cluster, 1).is_empty());
-        second.promote(NodeId(2), SETTLE).await.unwrap_err();
+        second.promote(NodeId(2), LONG).await.unwrap_err();
     }
 }
 
@@ -178,7 +180,7 @@ async fn an_empty_majority_does_not_bootstrap_while_a_member_with_data_is_up() {
         for node in [1, 2] {
             cluster.start_node(node).await;
         }
-        sleep(SETTLE).await;
+        sleep(LONG).await;
         for node in 1..=3 {
             let group = cluster.group(node);
             assert!(!group.is_leader() && group.identity().is_none_or(|own| own == identity), "seed {seed}");
@@ -201,7 +203,7 @@ async fn a_strict_node_joins_only_the_cluster_that_its_discovery_finds() {
         let node = builder.strict_bootstrap().spawn().await.unwrap();
         let joined = node.join_group(GROUP, List::default()).await.unwrap();
         cluster.nodes.insert(4, node);
-        sleep(SETTLE).await;
+        sleep(LONG).await;
 
         let group = cluster.group(1);
         let add = Change::AddLearner { node: NodeId(4), address: "node-4".into() };
@@ -222,7 +224,7 @@ fn awaited(group: &Group) -> Vec<u64> {
 async fn a_first_election_needs_every_initial_member() {
     let mut cluster = Cluster::start().await;
     cluster.crash(3).await;
-    sleep(SETTLE).await;
+    sleep(LONG).await;
     for node in [1, 2] {
         assert_eq!((*cluster.group(node).leader().borrow(), awaited(&cluster.group(node))), (None, vec![3]));
     }
@@ -294,11 +296,11 @@ async fn grown_from_a_lost_node(config: Config) -> Cluster {
         let add = Change::AddLearner { node: NodeId(node), address: format!("node-{node}") };
         let version = group.membership().borrow().version;
         group.change_membership(version, vec![add], false).await.unwrap();
-        group.promote(NodeId(node), SETTLE).await.unwrap();
+        group.promote(NodeId(node), LONG).await.unwrap();
     }
     sleep(SETTLE).await;
     wipe(&mut cluster, 1).await;
-    sleep(SETTLE).await;
+    sleep(LONG).await;
     cluster
 }
 
@@ -324,7 +326,7 @@ async fn an_initial_member_that_adds_its_first_group_late_still_waits_for_former
     let cluster = grown_from_a_lost_node(config()).await;
     let node = cluster.spawn_node(1).await.unwrap();
     cluster.network.connect_to(1);
-    sleep(SETTLE).await;
+    sleep(LONG).await;
     let group = node.add_group(GROUP, members([1]), List::default()).await.unwrap();
     sleep(SETTLE).await;
     assert_eq!(group.identity(), cluster.group(2).identity());
@@ -343,7 +345,7 @@ async fn a_sole_initial_member_halts_for_as_long_as_former_peers_that_came_late_
     for node in [2, 3] {
         start_joining(&mut cluster, node).await;
     }
-    sleep(SETTLE).await;
+    sleep(LONG).await;
     assert_eq!(group.condition(), Condition::Halted { awaits_operator: true });
     assert_eq!(cluster.list(2).await, "old");
 
@@ -351,7 +353,7 @@ async fn a_sole_initial_member_halts_for_as_long_as_former_peers_that_came_late_
         cluster.crash(node).await;
     }
     start_alone(&mut cluster).await;
-    sleep(SETTLE).await;
+    sleep(LONG).await;
     assert_eq!(cluster.list(1).await, "new");
 }
 
@@ -363,7 +365,7 @@ async fn a_single_node_ignores_a_cluster_that_knows_its_address_under_another_na
     let group = node.add_group(GROUP, alone, List::default()).await.unwrap();
     cluster.nodes.insert(1, node);
     cluster.network.connect_to(1);
-    sleep(SETTLE).await;
+    sleep(LONG).await;
     group.propose(text("new")).await.unwrap();
     assert_eq!([cluster.list(1).await, cluster.list(2).await], ["new", "old"]);
     assert!(!foreigners(&cluster, 1).is_empty());

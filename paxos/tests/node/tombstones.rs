@@ -241,25 +241,37 @@ async fn a_node_that_joins_its_only_group_again_wakes_the_quiesced_leader() {
     }
 }
 
+async fn bootstrap_again_in_a_partition(leader: u64, heals_after: Duration) {
+    let cluster = Cluster::grown(leader).await;
+    let old = cluster.group(2);
+    cluster.network.cut_off(1);
+    cluster.nodes[&1].remove_group(GROUP).await.unwrap();
+    cluster.disks[&1].write_takes(Duration::from_millis(100));
+    let new = cluster.nodes[&1].add_group(GROUP, members([1]), List::default()).await.unwrap();
+    let written = new.propose(text("new"));
+    sleep(heals_after).await;
+    cluster.network.reconnect(1);
+    old.propose_within(text("er"), LONG).await.unwrap();
+    written.await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(new.halted(), None);
+    assert_ne!(new.identity(), old.identity());
+    assert_eq!([cluster.list(1).await, cluster.list(3).await], ["new", "old er"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_sole_initial_voter_does_not_mix_its_new_group_with_the_old_one() {
     for leader in [1, 2] {
-        for heals_after in [0, 150, 250, 350, 450, 550].map(Duration::from_millis) {
-            let cluster = Cluster::grown(leader).await;
-            let old = cluster.group(2);
-            cluster.network.cut_off(1);
-            cluster.nodes[&1].remove_group(GROUP).await.unwrap();
-            cluster.disks[&1].write_takes(Duration::from_millis(100));
-            let new = cluster.nodes[&1].add_group(GROUP, members([1]), List::default()).await.unwrap();
-            let written = new.propose(text("new"));
-            sleep(heals_after).await;
-            cluster.network.reconnect(1);
-            old.propose_within(text("er"), LONG).await.unwrap();
-            written.await.unwrap();
-            sleep(LONG).await;
-            assert_eq!(new.halted(), None);
-            assert_ne!(new.identity(), old.identity());
-            assert_eq!([cluster.list(1).await, cluster.list(3).await], ["new", "old er"]);
+        bootstrap_again_in_a_partition(leader, Duration::from_millis(250)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_sole_initial_voter_keeps_its_groups_apart_at_whichever_write_the_partition_heals() {
+    for leader in [1, 2] {
+        for heals_after in [0, 150, 350, 450, 550].map(Duration::from_millis) {
+            bootstrap_again_in_a_partition(leader, heals_after).await;
         }
     }
 }

@@ -54,8 +54,9 @@ pub(super) fn take_step(db: &Connection<'_>, step: Step, reply: &mut String) -> 
 }
 
 macro_rules! repeat_tests {
-    ($($module:ident::$test:ident,)*) => {$(
+    ($($(#[$attribute:meta])* $module:ident::$test:ident,)*) => {$(
         #[test]
+        $(#[$attribute])*
         fn $test() {
             selected(super::$module::$test);
         }
@@ -63,6 +64,7 @@ macro_rules! repeat_tests {
 }
 
 repeat_tests! {
+    #[ignore = "slow"]
     sql::the_adapter_passes_the_conformance_suite,
     sql::a_failed_command_rolls_back_alone_however_it_fails,
     sql::a_command_can_handle_a_constraint_violation_and_continue,

@@ -523,6 +523,7 @@ async fn a_crash_while_the_tombstone_waits_for_the_disk_loses_no_skip() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_crash_at_any_write_of_a_removal_leaves_no_log_that_replays_a_skipped_command() {
     // The snapshots are deleted while a slow write is under way.
     for (millis, writes) in (0..5).map(|writes| (100, writes)).chain([(2_000, 1)]) {

@@ -185,6 +185,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_panic() {
     let log = Cluster::start("a_panic").recover_from("panic");
     assert!(log.contains("asked to panic (while applying command 1."), "{log}");

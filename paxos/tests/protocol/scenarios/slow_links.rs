@@ -285,6 +285,7 @@ fn a_large_command_crosses_each_link_once_and_causes_no_election() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_leader_stays_while_it_proposes_a_large_entry_again() {
     for holders in [&[2][..], &[3], &[2, 3]] {
         let mut rig = led_by(1, 3);

@@ -17,6 +17,11 @@ use super::*;
 
 pub(crate) type Authority = CertifiedIssuer<'static, KeyPair>;
 
+/// A P-256 key. With rcgen's default, P-384, an unoptimized handshake takes several times as long.
+pub(super) fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
 pub(crate) fn authority() -> Authority {
     static NUMBER: Mutex<u64> = Mutex::new(0);
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
@@ -24,7 +29,7 @@ pub(crate) fn authority() -> Authority {
     *number += 1;
     params.distinguished_name.push(DnType::CommonName, format!("authority {number}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(params, new_key()).unwrap()
 }
 
 /// Writes a certificate for `names`, its key and its CA.
@@ -32,7 +37,7 @@ fn write(to: &Path, authority: &Authority, names: &[&str], change: impl FnOnce(&
     let mut params =
         CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
     change(&mut params);
-    let key = KeyPair::generate().unwrap();
+    let key = new_key();
     let certificate = params.signed_by(&key, authority).unwrap();
     fs::write(to.join("certificate"), certificate.pem()).unwrap();
     fs::write(to.join("key"), key.serialize_pem()).unwrap();

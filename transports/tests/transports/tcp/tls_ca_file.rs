@@ -13,7 +13,7 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-use super::*;
+use super::{tls::new_key, *};
 
 const HOST: &str = "127.0.0.1";
 const ACCEPTED: &str = "accepted";
@@ -63,7 +63,7 @@ pub(super) fn revocation_list(serials: Vec<SerialNumber>) -> CertificateRevocati
 }
 
 fn self_signed(params: CertificateParams) -> Holder {
-    let key = KeyPair::generate().unwrap();
+    let key = new_key();
     Holder { pem: params.self_signed(&key).unwrap().pem(), params, key }
 }
 
@@ -73,7 +73,7 @@ impl Holder {
     }
 
     fn issue(&self, params: CertificateParams) -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = new_key();
         Self { pem: params.signed_by(&key, &self.issuer()).unwrap().pem(), params, key }
     }
 

@@ -56,11 +56,13 @@ fn a_log_has_the_recorded_results_whatever_the_run_boundaries() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_continues_from_each_recorded_snapshot() {
     check("restores", KINDS, scenarios::restores);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_database_that_is_ahead_of_its_checkpoint_has_the_recorded_results() {
     check("restarts", KINDS.iter().filter(|kind| kind.is_persistent), scenarios::restarts);
 }

@@ -351,14 +351,13 @@ fn text_of(error: &MachineError) -> MachineError {
     MachineError::new(error.to_string())
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_lost_kind_in_apply_halts_one_replica_and_permits_neither_a_repair_nor_a_skip() {
+async fn lose_the_kind_in_apply(wait: Duration) {
     for error in kinds() {
         let (cluster, script) = scripted().await;
         script.lock().unwrap().apply = Some(text_of(&error));
         let result = cluster.handle().call(&String::new()).await;
         assert!(matches!(result, Ok(()) | Err(Error::Unknown)), "the command was chosen: {result:?}");
-        sleep(60 * SECOND).await;
+        sleep(wait).await;
         let groups = [1, 2, 3].map(|node| cluster.replica(node).group().clone());
         let (halted, others): (Vec<_>, Vec<_>) =
             groups.iter().partition(|group| matches!(group.condition(), Condition::Halted { .. }));
@@ -369,18 +368,39 @@ async fn a_lost_kind_in_apply_halts_one_replica_and_permits_neither_a_repair_nor
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repair_repeats_a_restore_only_if_its_error_has_kept_its_kind() {
+async fn a_lost_kind_in_apply_halts_one_replica_and_permits_neither_a_repair_nor_a_skip() {
+    lose_the_kind_in_apply(5 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_lost_kind_in_apply_permits_no_late_repair_or_skip() {
+    lose_the_kind_in_apply(60 * SECOND).await;
+}
+
+async fn fail_the_restore_of_a_repair(wait: Duration) {
     let full = MachineError::unavailable("the disk is full");
     for (error, restores, serving) in [(text_of(&full), 1, 2), (full.context("a wrapper"), 2, 3)] {
         let (cluster, script) = scripted().await;
         let damage = MachineError::damaged("a bad page").context("a wrapper");
         *script.lock().unwrap() = Script { apply: Some(damage), restore: Some(error), ..Script::default() };
         let _ = cluster.handle().call(&String::new()).await;
-        sleep(120 * SECOND).await;
+        sleep(wait).await;
         let found = conditions(&cluster);
         assert_eq!(found.iter().filter(|it| **it == Condition::Serving).count(), serving, "{found:?}");
         assert_eq!(script.lock().unwrap().restores, restores);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_repeats_a_restore_only_if_its_error_has_kept_its_kind() {
+    fail_the_restore_of_a_repair(15 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_repair_repeats_no_restore_after_the_longest_backoff() {
+    fail_the_restore_of_a_repair(120 * SECOND).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -135,22 +135,24 @@ impl<const BUG: u8> TypedWorkload for Simulated<BUG> {
     }
 }
 
-fn first_failure<const BUG: u8>() -> Option<String> {
-    let run = |seed| sim::run(seed, &sim::Options::default(), &OfTyped(Simulated::<BUG>::default())).failure;
+fn first_failure<const BUG: u8>(options: &sim::Options) -> Option<String> {
+    let run = |seed| sim::run(seed, options, &OfTyped(Simulated::<BUG>::default())).failure;
     search::seeds(0..30).find_map(run).map(|failure| failure.to_string())
 }
 
 #[test]
 #[ignore = "slow"]
 fn in_the_simulator_a_lock_has_one_holder_and_tokens_rise() {
-    assert_eq!(first_failure::<0>(), None);
+    assert_eq!(first_failure::<0>(&sim::Options::default()), None);
     assert!(TAKEOVERS.load(Relaxed) > 0, "no lease has expired");
 }
 
 #[test]
 fn the_simulator_finds_a_missing_topic_and_an_early_timer() {
-    assert!(first_failure::<WRONG_TOPIC>().unwrap().contains("a watch would miss this change"));
-    assert!(first_failure::<EARLY_TIMER>().unwrap().contains("the lock has two holders"));
+    // Neither bug needs a large cluster or a long run.
+    let small = sim::Options { nodes: Some(3), groups: Some(1), storms: Some(1), ..sim::Options::default() };
+    assert!(first_failure::<WRONG_TOPIC>(&small).unwrap().contains("a watch would miss this change"));
+    assert!(first_failure::<EARLY_TIMER>(&small).unwrap().contains("the lock has two holders"));
 }
 
 #[tokio::test(start_paused = true)]

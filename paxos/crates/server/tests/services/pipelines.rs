@@ -111,16 +111,17 @@ async fn a_name_survives_a_snapshot_and_a_failover() {
     let journal = cluster.handle();
     let (mut pipeline, responses) = journal.named_pipeline("client").await.unwrap();
     cluster.kill(follower).await;
-    for _ in 0..200 {
+    for _ in 0..40 {
         journal.call(&"quiet".into()).await.unwrap();
     }
     cluster.restart(follower).await;
     cluster.replica(follower).handle().query(&()).await.unwrap();
+    assert!(cluster.replica(follower).group().metrics().snapshot_received_bytes.get() > 0);
     cluster.kill(leader).await;
     pipeline.call((), &"a".into()).await.unwrap();
     drop(pipeline);
-    assert_eq!(drain(responses).await.0, "201");
-    assert_eq!(cluster.replica(follower).handle().query(&()).await.unwrap().len(), 201);
+    assert_eq!(drain(responses).await.0, "41");
+    assert_eq!(cluster.replica(follower).handle().query(&()).await.unwrap().len(), 41);
 }
 
 #[tokio::test(start_paused = true)]

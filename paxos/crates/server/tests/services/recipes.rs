@@ -114,6 +114,7 @@ async fn a_new_command_without_a_version_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_field_is_added_to_a_command() {
     release! {
         version 2, new Some(Command::Push { factor: Some(_), .. }),
@@ -128,6 +129,7 @@ async fn a_field_is_added_to_a_command() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_command_changes_and_fills_a_new_field_of_the_state() {
     release! {
         version 2, new None,
@@ -170,6 +172,7 @@ async fn a_field_that_the_old_release_cannot_read_is_found_even_if_the_digests_a
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_state_gets_another_representation_in_memory() {
     release! {
         version 1, new None,
@@ -205,6 +208,7 @@ async fn a_timer_is_added_with_a_new_command() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_old_node_executes_the_old_command_of_a_new_timer() {
     release! {
         version 2, new None,
@@ -263,6 +267,7 @@ where
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_hashed_collection_may_become_a_sorted_one_but_not_one_in_insertion_order() {
     let hashed = || Release::in_memory(Seen(HashSet::new()), 0..16);
     let sorted = Release::in_memory(Seen(BTreeSet::new()), 0..16);

@@ -12,7 +12,10 @@ use paxos::{
 };
 use paxos_server::testing::Cluster;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{advance, sleep};
+
+/// Long enough for two periodic comparisons.
+const TWO_ROUNDS: Duration = Duration::from_secs(20);
 
 /// A query changes one replica.
 #[derive(Clone, Serialize, Deserialize)]
@@ -41,7 +44,7 @@ async fn with_odd_third_node<const AUTO_REPAIR: bool>(items: u32) -> Cluster<Sto
     let cluster = Cluster::start(stock(items)).await;
     cluster.stop_comparing();
     cluster.replica(3).handle().query(&5).await.unwrap();
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     cluster
 }
 
@@ -70,7 +73,7 @@ async fn a_comparison_reports_the_difference_whose_repair_it_causes() {
     cluster.replica(3).handle().query(&5).await.unwrap();
     let found = cluster.replica(1).group().differences().await.unwrap();
     assert_eq!(found.sets, [vec![NodeId(1), NodeId(2)], vec![NodeId(3)]]);
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     let later = cluster.replica(1).group().differences().await.unwrap();
     assert_eq!([found.repairs[2], later.repairs[2]], [(NodeId(3), 0), (NodeId(3), 1)]);
 }
@@ -110,12 +113,15 @@ async fn a_replaced_state_is_reported_through_restarts_and_later_repairs_until_i
     let first = alarm(&cluster, 3, AlarmKind::StateReplaced).unwrap();
     let (_, copy) = first.split_once("keeps ").unwrap();
     cluster.restart(3).await;
-    sleep(Duration::from_hours(2)).await;
+    sleep(TWO_ROUNDS).await;
+    // Other alarms expire after an hour. A jump of the clock avoids two hours of heartbeats.
+    advance(Duration::from_hours(2)).await;
+    sleep(TWO_ROUNDS).await;
     assert_eq!(alarm(&cluster, 3, AlarmKind::StateReplaced).as_ref(), Some(&first));
 
     cluster.replica(3).handle().query(&5).await.unwrap();
     cluster.handle().call(&()).await.unwrap();
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     let second = alarm(&cluster, 3, AlarmKind::StateReplaced).unwrap();
     assert!(
         second.contains("2 times") && second.contains(copy) && second.contains("'replaced-again'"),
@@ -128,12 +134,12 @@ async fn a_replaced_state_is_reported_through_restarts_and_later_repairs_until_i
     assert_eq!(cluster.replica(3).group().dismiss_replaced_state().await, Ok(false));
 }
 
-/// Node 3 is outvoted after all nodes have restarted from their snapshots.
-async fn with_suspended_third_node() -> Cluster<Stock<true>> {
+/// Node 3 is outvoted after all nodes have restarted from their snapshots, and have then run for `uptime`.
+async fn with_suspended_third_node(uptime: Duration) -> Cluster<Stock<true>> {
     let mut cluster = Cluster::start(stock(10)).await;
     cluster.stop_comparing();
     cluster.handle().call(&()).await.unwrap();
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     cluster.replica(3).handle().query(&5).await.unwrap();
     for node in 1..=3 {
         cluster.replica(node).group().save_snapshot().await.unwrap();
@@ -144,7 +150,7 @@ async fn with_suspended_third_node() -> Cluster<Stock<true>> {
     for node in 1..=3 {
         cluster.restart(node).await;
     }
-    sleep(Duration::from_mins(10)).await;
+    sleep(uptime).await;
     assert!(
         cluster.replica(3).group().alarms().text(AlarmKind::Withheld).unwrap().contains("proves nothing")
     );
@@ -152,15 +158,14 @@ async fn with_suspended_third_node() -> Cluster<Stock<true>> {
     cluster
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_operator_can_choose_a_state_that_was_outvoted() {
-    let cluster = with_suspended_third_node().await;
+async fn choose_an_outvoted_state(pause: Duration) {
+    let cluster = with_suspended_third_node(TWO_ROUNDS).await;
     cluster.replica(3).group().keep_state().await.unwrap();
     for node in [1, 2] {
-        sleep(Duration::from_mins(2)).await;
+        sleep(pause).await;
         cluster.replica(node).group().adopt_state(NodeId(3)).await.unwrap();
     }
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     for node in 1..=3 {
         assert_eq!(cluster.replica(node).handle().query(&0).await, Ok(5));
         assert_eq!(cluster.replica(node).group().metrics().digest_mismatches.get(), 0);
@@ -168,13 +173,23 @@ async fn an_operator_can_choose_a_state_that_was_outvoted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outvoted_state_stays_withheld_through_a_restart_and_a_failed_adoption() {
-    let mut cluster = with_suspended_third_node().await;
+async fn an_operator_can_choose_a_state_that_was_outvoted() {
+    choose_an_outvoted_state(TWO_ROUNDS).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_chosen_state_waits_for_minutes_until_it_is_adopted() {
+    choose_an_outvoted_state(Duration::from_mins(2)).await;
+}
+
+async fn stays_withheld(period: Duration) {
+    let mut cluster = with_suspended_third_node(period).await;
     cluster.restart(3).await;
     assert!(cluster.replica(3).group().condition().withholds_state());
     cluster.kill(1).await;
     cluster.replica(3).group().adopt_state(NodeId(1)).await.unwrap_err();
-    sleep(Duration::from_mins(10)).await;
+    sleep(period).await;
     assert!(
         cluster.replica(3).group().condition().withholds_state()
             && cluster.replica(3).group().last_repair().is_none()
@@ -182,13 +197,24 @@ async fn an_outvoted_state_stays_withheld_through_a_restart_and_a_failed_adoptio
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_outvoted_state_stays_withheld_through_a_restart_and_a_failed_adoption() {
+    stays_withheld(TWO_ROUNDS).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn an_outvoted_state_stays_withheld_beyond_the_longest_backoff() {
+    stays_withheld(Duration::from_mins(10)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_majority_no_replica_answers_until_a_state_is_adopted() {
-    let mut cluster = with_suspended_third_node().await;
+    let mut cluster = with_suspended_third_node(TWO_ROUNDS).await;
     cluster.replica(2).handle().query(&1).await.unwrap();
     cluster.replica(2).group().save_snapshot().await.unwrap();
     // It causes a comparison, which may withhold its reply.
     let _ = cluster.handle().call(&()).await;
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     cluster.restart(1).await;
     for node in 1..=3 {
         let handle = cluster.replica(node).handle();
@@ -197,11 +223,11 @@ async fn without_a_majority_no_replica_answers_until_a_state_is_adopted() {
         }
         assert!(alarm(&cluster, node, AlarmKind::StateDisputed).is_some());
     }
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     for node in [1, 2] {
         cluster.replica(node).group().adopt_state(NodeId(3)).await.unwrap();
     }
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     for node in 1..=3 {
         assert_eq!(cluster.replica(node).handle().query(&0).await, Ok(5));
         assert!(cluster.replica(node).group().in_sync(0).await.in_sync);
@@ -212,11 +238,11 @@ async fn without_a_majority_no_replica_answers_until_a_state_is_adopted() {
 async fn with_a_tie() -> Cluster<Stock<true>> {
     let mut cluster = Cluster::start(stock(10)).await;
     cluster.stop_comparing();
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     cluster.kill(2).await;
     cluster.replica(3).handle().query(&5).await.unwrap();
     cluster.replica(1).handle().call(&()).await.unwrap();
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     assert_eq!([1, 3].map(|node| cluster.replica(node).group().condition()), [Condition::Disputed; 2]);
     cluster
 }
@@ -225,20 +251,30 @@ async fn with_a_tie() -> Cluster<Stock<true>> {
 async fn a_voter_that_returns_ends_a_tie_without_an_operator() {
     let mut cluster = with_a_tie().await;
     cluster.restart(2).await;
-    sleep(Duration::from_secs(20)).await;
+    sleep(TWO_ROUNDS).await;
     for node in [1, 2] {
         assert_eq!(cluster.replica(node).handle().query(&0).await, Ok(0));
     }
     assert_ne!(cluster.replica(3).handle().query(&0).await, Ok(5));
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_chosen_state_serves_without_a_majority_even_after_a_restart() {
+async fn chosen_state_serves_after_a_restart(uptime: Duration) {
     let mut cluster = with_a_tie().await;
     cluster.replica(1).group().keep_state().await.unwrap();
     sleep(Duration::from_secs(1)).await;
     cluster.restart(1).await;
-    sleep(Duration::from_mins(5)).await;
+    sleep(uptime).await;
     assert_eq!(cluster.replica(1).handle().query(&0).await, Ok(0));
     assert_eq!(cluster.replica(3).group().condition(), Condition::Disputed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chosen_state_serves_without_a_majority_even_after_a_restart() {
+    chosen_state_serves_after_a_restart(TWO_ROUNDS).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_chosen_state_serves_without_a_majority_beyond_the_longest_backoff() {
+    chosen_state_serves_after_a_restart(Duration::from_mins(5)).await;
 }

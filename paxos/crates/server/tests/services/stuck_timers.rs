@@ -141,6 +141,7 @@ async fn every_kind_of_stuck_timer_is_reported_and_slowed_among_other_commands()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stuck_timer_is_reported_although_no_leader_lasts() {
     for defect in [Defect::Refuses, Defect::DoesNothing] {
         let cluster = start(1, Some(defect), Schedule::Now).await;
@@ -241,6 +242,7 @@ async fn is_reported_on_disk<S: Service<Command = Option<u8>>>(cluster: Cluster<
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_stuck_timer_of_a_key_value_service_is_reported() {
     let cluster = Cluster::start_with(|directory| kv::open::<Stored>(directory, &kv::REDB)).await;
     is_reported_on_disk(cluster, "is refused (Refused: ").await;

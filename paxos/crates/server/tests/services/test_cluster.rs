@@ -26,7 +26,7 @@ async fn each_node_in_turn_can_be_wiped() {
         cluster.wipe(node).await;
         cluster.restart(node).await;
         assert_eq!(cluster.replica(node).group().status().await.applied.0, 0);
-        sleep(Duration::from_secs(30)).await;
+        sleep(Duration::from_secs(5)).await;
         assert_eq!(cluster.replica(node).handle().query_with(LOCAL, &()).await.unwrap().len() as u64, node);
     }
 }

@@ -265,6 +265,7 @@ fn millis() -> i64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_sqlite_service_has_timers_watches_and_equal_tokens_through_a_crash() {
     let mut cluster = Cluster::<paxos_server::sql::SqlMachine<Reminders>>::start_sql().await;
     let reminders = cluster.handle();

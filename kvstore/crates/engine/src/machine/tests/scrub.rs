@@ -34,22 +34,29 @@ fn listed(machine: &Machine) -> Vec<String> {
     values
 }
 
+fn scrub_during_random_commands(version: u16) {
+    let mut machine = Machine::default();
+    Workload::run(version.into(), version, 600, |payload, is_write| {
+        let payload = payload.to_vec().into();
+        let reply = if is_write { machine.try_apply_one(payload).unwrap() } else { machine.query(payload) };
+        if is_write && machine.applied().0.is_multiple_of(20) {
+            scrub(&machine);
+        }
+        reply
+    });
+    listed(&machine);
+    assert_eq!(machine.health(), Ok(()), "cluster version {version}");
+}
+
 #[test]
 fn no_command_leaves_a_value_at_odds_with_its_digest() {
-    for version in 1..=ClusterVersion::NEWEST.0 {
-        let mut machine = Machine::default();
-        Workload::run(version.into(), version, 600, |payload, is_write| {
-            let payload = payload.to_vec().into();
-            let reply =
-                if is_write { machine.try_apply_one(payload).unwrap() } else { machine.query(payload) };
-            if is_write && machine.applied().0.is_multiple_of(20) {
-                scrub(&machine);
-            }
-            reply
-        });
-        listed(&machine);
-        assert_eq!(machine.health(), Ok(()), "cluster version {version}");
-    }
+    scrub_during_random_commands(ClusterVersion::NEWEST.0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_command_of_an_older_cluster_version_leaves_a_value_at_odds_with_its_digest() {
+    (1..ClusterVersion::NEWEST.0).for_each(scrub_during_random_commands);
 }
 
 #[test]
