@@ -9,7 +9,10 @@
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use crate::types::{GroupId, Member, Membership, NodeId};
+use crate::{
+    support::SmallMap,
+    types::{GroupId, Member, Membership, NodeId},
+};
 
 /// How many former members stay reachable.
 const MAX_DEPARTED: usize = 16;
@@ -20,9 +23,9 @@ const MAX_DEPARTED: usize = 16;
 /// have many groups with the same few members, so adding such a group only costs a lookup per member.
 #[derive(Clone, Debug, Default)]
 pub struct AddressBook {
-    in_force: BTreeMap<GroupId, Membership>,
+    in_force: SmallMap<GroupId, Membership>,
     /// Newer memberships that may still take effect.
-    pending: BTreeMap<GroupId, Membership>,
+    pending: SmallMap<GroupId, Membership>,
     /// Former members and their last addresses, oldest first: those that have left since this node started,
     /// and those that have contacted it after leaving. They stay reachable so that they can learn of their
     /// removal.
@@ -30,7 +33,7 @@ pub struct AddressBook {
     /// Addresses that override those in the memberships.
     hints: BTreeMap<NodeId, String>,
     /// The old and the new address of each member's last move, which the groups record one after another.
-    moves: BTreeMap<NodeId, (String, String)>,
+    moves: SmallMap<NodeId, (String, String)>,
     /// Derived from the fields above by `refresh`.
     members: BTreeMap<NodeId, String>,
     reached: BTreeMap<NodeId, String>,
@@ -168,8 +171,8 @@ impl AddressBook {
             let left = self.pending.get(group).map_or(&[][..], |next| &next.left);
             of.members.iter().map(|member| left.iter().find(|it| it.node == member.node).unwrap_or(member))
         });
-        let mut members: BTreeMap<NodeId, String> =
-            current.chain(self.pending.values().flat_map(|of| &of.members)).map(entry).collect();
+        let mut members = BTreeMap::new();
+        members.extend(current.chain(self.pending.values().flat_map(|of| &of.members)).map(entry));
         self.moves.retain(|node, (_, new)| {
             let mut latest = self.in_force.iter().map(|(group, of)| self.pending.get(group).unwrap_or(of));
             latest.any(|of| of.member(*node).is_some_and(|member| member.address == *new))
@@ -180,7 +183,8 @@ impl AddressBook {
             }
         }
         let left = all().flat_map(|of| &of.left).map(entry);
-        let mut reached: BTreeMap<NodeId, String> = left.chain(self.departed.iter().cloned()).collect();
+        let mut reached = BTreeMap::new();
+        reached.extend(left.chain(self.departed.iter().cloned()));
         reached.extend(members.clone());
         reached.extend(self.hints.clone());
         let is_changed = members != self.members || reached != self.reached;

@@ -3,10 +3,12 @@
 /// For [`forward_state_machine!`](crate::forward_state_machine), whose callers need not depend on `bytes`.
 pub use bytes::Bytes;
 
+pub use crate::support::{SmallMap, SmallSet};
 #[cfg(feature = "runtime")]
 pub use crate::{
     node::ext::{GroupExt, NodeExt, distort_monotonic_clock, is_clock_paused},
     sessions::batcher::{Batcher, Link, Outcomes, Submitted},
+    support::tasks,
     typed::group::TypedGroup,
 };
 #[cfg(feature = "std")]

@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use crate::{
     core::Input,
+    support::SmallMap,
     types::{Incarnation, NodeId, Time},
 };
 
@@ -183,14 +184,14 @@ pub struct Peers {
     interval: Duration,
     max_silence: Duration,
     ticked_at: Time,
-    watched: BTreeMap<NodeId, Peer>,
+    watched: SmallMap<NodeId, Peer>,
 }
 
 impl Peers {
     /// Creates a detector without peers. It sends each peer a heartbeat every `interval`, and reports a peer
     /// as silent after `max_silence` without one.
     pub const fn new(incarnation: Incarnation, interval: Duration, max_silence: Duration, now: Time) -> Self {
-        Self { incarnation, interval, max_silence, ticked_at: now, watched: BTreeMap::new() }
+        Self { incarnation, interval, max_silence, ticked_at: now, watched: SmallMap::new() }
     }
 
     /// Replaces the set of monitored nodes.
@@ -336,7 +337,7 @@ impl Peers {
 
     /// The link to each peer whose liveness is known.
     #[cfg(feature = "runtime")]
-    pub(crate) fn links(&self) -> BTreeMap<NodeId, Link> {
+    pub(crate) fn links(&self) -> SmallMap<NodeId, Link> {
         // Unlike the age of an echo, its hold time does not depend on the link's delay.
         let is_recent = |echo: Echo| {
             echo.incarnation == self.incarnation && echo.held_micros < whole_micros(self.max_silence)

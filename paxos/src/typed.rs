@@ -111,6 +111,7 @@ use crate::{
         Chosen, Contents, DigestSource, MachineError, QueryError, SnapshotSource, StateMachine,
         replies::Replies,
     },
+    support::tasks::spawn_thread,
     types::Slot,
 };
 
@@ -302,7 +303,7 @@ pub(crate) fn is_error(reply: &[u8]) -> bool {
 /// The `Err` that a service has replied with, if any.
 pub(crate) fn error_of(reply: &[u8]) -> Option<ciborium::Value> {
     let error = reply.strip_prefix(OK)?.strip_prefix(b"\xa1\x63Err")?;
-    Some(ciborium::from_reader(error).unwrap_or(ciborium::Value::Null))
+    Some(ciborium::from_reader(&mut &*error).unwrap_or(ciborium::Value::Null))
 }
 
 /// Whether a reply says that the service has not executed the command.
@@ -397,7 +398,7 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
         let replaced = std::mem::replace(&mut self.state, restored);
         // Commands wait for the restore, and freeing a large state takes long. Without a thread, it is freed here.
         if self.applied > Slot::ZERO {
-            let _ = std::thread::Builder::new().name("paxos-drop".into()).spawn(move || drop(replaced));
+            let _ = spawn_thread("paxos-drop", move || drop(replaced));
         }
         self.applied = upto;
         Ok(())

@@ -301,7 +301,7 @@ fn a_state_stays_in_memory_until_another_engine_is_chosen() {
 }
 
 #[test]
-fn the_digest_is_computed_again_after_the_last_release_has_written() {
+fn the_digest_is_computed_again_after_an_earlier_release_has_written() {
     let directory = tempfile::tempdir().unwrap();
     let machine = add_rows(open(directory.path(), &kv::REDB), 1);
     drop(machine);
@@ -395,7 +395,7 @@ fn a_start_deletes_the_state_that_an_installation_has_replaced_even_if_that_is_a
 }
 
 #[test]
-fn a_half_deleted_generation_of_the_last_release_does_not_prevent_a_start() {
+fn a_half_deleted_generation_of_an_earlier_release_does_not_prevent_a_start() {
     let directory = tempfile::tempdir().unwrap();
     drop(add_rows(open(directory.path(), &kv::LEVELDB), 1));
     drop(open(directory.path(), &kv::REDB));

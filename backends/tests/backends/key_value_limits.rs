@@ -232,7 +232,7 @@ fn the_size_of_a_value_is_the_same_with_and_without_an_empty_field() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_new_version_limits_reads_unless_a_member_runs_the_last_release() {
+async fn a_new_version_limits_reads_unless_a_member_runs_0_2_6() {
     for (announcement, magic) in
         [(&b"PSVC\x01\0\0\0\x01\x01"[..], b"PSVF"), (b"PSVC\x01\0\0\0\x01\x01\x01", b"PSVL")]
     {

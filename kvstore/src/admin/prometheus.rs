@@ -2,9 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
 use kvstore_engine::changes::{ConsumerLag, consumer_lags};
-use paxos::metrics::{Exposition, Kind};
+use paxos::{
+    internal::tasks::join_all,
+    metrics::{Exposition, Kind},
+};
 use paxos_server::internal::errors;
 use tokio::time::timeout;
 

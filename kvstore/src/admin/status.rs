@@ -1,7 +1,6 @@
 //! Collects this node's status.
 
-use futures_util::future::join_all;
-use paxos::NodeId;
+use paxos::{NodeId, internal::tasks::join_all};
 use paxos_server::admin::{LocalNode, Report};
 use serde_json::json;
 

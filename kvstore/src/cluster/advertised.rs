@@ -6,12 +6,12 @@
 //! that is old enough to belong to such a client.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use paxos::NodeId;
+use paxos::{NodeId, internal::SmallMap};
 use tokio::time::Instant;
 
 /// The other arguments are node IDs: a list that a node which is no master itself has given out.
@@ -24,10 +24,10 @@ const MAX_LISTS: usize = 256;
 
 /// When each list of masters was last given out.
 #[derive(Debug, Default)]
-pub(crate) struct Advertised(Mutex<BTreeMap<BTreeSet<NodeId>, Instant>>);
+pub(crate) struct Advertised(Mutex<SmallMap<BTreeSet<NodeId>, Instant>>);
 
 impl Advertised {
-    fn lists(&self) -> MutexGuard<'_, BTreeMap<BTreeSet<NodeId>, Instant>> {
+    fn lists(&self) -> MutexGuard<'_, SmallMap<BTreeSet<NodeId>, Instant>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

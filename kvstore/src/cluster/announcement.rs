@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_version_below_that_of_the_last_release_is_refused() {
+    fn only_a_version_below_that_of_0_2_6_is_refused() {
         for old in ["level=3", "level=4 short", "level=5 hold", "level=7 memory=1 listens"] {
             assert!(Announcement::is_from_old_release(old.as_bytes()), "{old}");
         }

@@ -18,8 +18,8 @@ use std::{
 };
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::{StreamExt, future::join_all, stream};
-use paxos::{Incarnation, Node, NodeId, node::PeerHealth};
+use futures_util::{StreamExt, stream};
+use paxos::{Incarnation, Node, NodeId, internal::tasks::join_all, node::PeerHealth};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},

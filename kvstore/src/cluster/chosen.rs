@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use futures_util::future::join_all;
-use paxos::{GroupId, Slot, internal::GroupExt as _};
+use paxos::{
+    GroupId, Slot,
+    internal::{GroupExt as _, tasks::join_all},
+};
 
 use super::{calls::Calls, replicas::Replicas};
 use crate::resp::write;

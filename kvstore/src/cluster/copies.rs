@@ -9,8 +9,7 @@ use std::sync::{
 };
 
 use bytes::BytesMut;
-use futures_util::future::join_all;
-use paxos::{NodeId, Slot, node::GroupStatus};
+use paxos::{NodeId, Slot, internal::tasks::join_all, node::GroupStatus};
 
 use super::{
     calls::{Callee, Calls},

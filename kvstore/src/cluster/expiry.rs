@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use kvstore_engine::{CLOCK_TOLERANCE_MS, ClusterVersion, MAX_EXPIRED_PER_TICK, Reply, codec::Header, op};
-use paxos::{Read, metrics::Counter, node::ClusterClock};
+use paxos::{Read, internal::tasks::join_all, metrics::Counter, node::ClusterClock};
 
 use super::{
     clock_offset,

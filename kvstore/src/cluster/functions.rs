@@ -4,9 +4,8 @@
 use std::{iter, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::join_all;
 use kvstore_engine::{Functions, Machine, Reply, codec::Header, op};
-use paxos::NodeId;
+use paxos::{NodeId, internal::tasks::join_all};
 
 use super::{
     calls::Calls,

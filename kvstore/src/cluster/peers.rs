@@ -1,13 +1,17 @@
 //! The other nodes: which of them are alive, and what they have announced.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, OnceLock, PoisonError, RwLock, Weak},
     time::Duration,
 };
 
 use kvstore_engine::ClusterVersion;
-use paxos::{Node, NodeId, internal::NodeExt as _, node::ClusterClock};
+use paxos::{
+    Node, NodeId,
+    internal::{NodeExt as _, SmallMap},
+    node::ClusterClock,
+};
 use tokio::time::sleep;
 
 use super::{announcement::Announcement, load::Load, replicas::Replicas, view::View};
@@ -21,7 +25,7 @@ pub(crate) struct Peers {
     node: OnceLock<Weak<Node>>,
     clock: OnceLock<ClusterClock>,
     /// The announcements of this node and of the peers with data that are alive.
-    announced: RwLock<BTreeMap<NodeId, Announcement>>,
+    announced: RwLock<SmallMap<NodeId, Announcement>>,
 }
 
 impl Peers {
@@ -118,7 +122,7 @@ impl Peers {
         let alive = node.peers().into_iter().filter(|peer| peer.alive == Some(true) && !peer.is_witness);
         let announced =
             alive.map(|peer| (peer.node, Announcement::parse(&peer.announced.unwrap_or_default())));
-        let now: BTreeMap<_, _> = announced.chain([(self.own, own)]).collect();
+        let now: SmallMap<_, _> = announced.chain([(self.own, own)]).collect();
         let mut stored = self.announced.write().unwrap_or_else(PoisonError::into_inner);
         let leads = |node| stored.get(node).map_or_default(|peer| peer.leads);
         let have_leaders_changed = now.iter().any(|(node, peer)| leads(node) != peer.leads);

@@ -6,9 +6,8 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
 use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
-use paxos::{GroupId, NodeId, node::Group};
+use paxos::{GroupId, NodeId, internal::tasks::join_all, node::Group};
 use paxos_server::admin::LocalNode;
 use tokio::time::timeout;
 

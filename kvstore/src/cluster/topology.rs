@@ -7,10 +7,10 @@
 //! With `--route forward`, cluster clients are shown a single master, so that a command which they send to
 //! every master is executed once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kvstore_engine::NodeAddresses;
-use paxos::NodeId;
+use paxos::{NodeId, internal::SmallMap};
 
 /// Consecutive hash slots with the same nodes.
 #[derive(Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct SlotRange {
 pub(crate) struct Topology {
     /// In slot order. Slots without a known master are in no range.
     pub(crate) ranges: Vec<SlotRange>,
-    pub(crate) addresses: BTreeMap<NodeId, NodeAddresses>,
+    pub(crate) addresses: SmallMap<NodeId, NodeAddresses>,
     pub(crate) down: BTreeSet<NodeId>,
 }
 

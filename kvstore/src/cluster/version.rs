@@ -1,14 +1,15 @@
 //! The version gate: an operation is accepted only once every member of the cluster supports it.
 
 use std::{
-    collections::BTreeMap,
     sync::{PoisonError, RwLock, RwLockReadGuard},
     time::Duration,
 };
 
-use futures_util::future::join_all;
 use kvstore_engine::{ClusterVersion, codec::Header, op};
-use paxos::NodeId;
+use paxos::{
+    NodeId,
+    internal::{SmallMap, tasks::join_all},
+};
 use tokio::{
     sync::Notify,
     time::{Instant, MissedTickBehavior, interval, timeout},
@@ -128,7 +129,7 @@ impl VersionGate {
             for replica in &checked {
                 // A group can move to any node, and every node is a member of the first group.
                 let concerned = replicas.first().into_iter().chain([&**replica]);
-                let members: BTreeMap<_, _> =
+                let members: SmallMap<_, _> =
                     concerned.flat_map(|it| announcements(it, peers, is_starting)).collect();
                 match next_version(versions[replica.index], &Vec::from_iter(members)) {
                     Ok(next) if replica.is_leader() => upgrades.push(upgrade(replica, next, count)),

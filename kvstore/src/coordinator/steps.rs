@@ -3,13 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use kvstore_engine::{
     ClusterVersion, Flags, Keys, Machine, NodeAddresses, Operation, Reply,
     codec::{self, Header},
     hash_slot, op,
 };
-use paxos::{ProposeError, Read, ReadError};
+use paxos::{ProposeError, Read, ReadError, internal::tasks::join_all};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, sleep, timeout},

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{ReadError, StateMachine as _, node::Read};
+use paxos::{ReadError, StateMachine as _, internal::tasks::spawn_blocking, node::Read};
 use paxos_server::internal::rescue_caveat;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -73,7 +73,7 @@ impl Backups {
         let node = replicas.first().map_or_default(|replica| format!("on node {}, ", replica.group().node()));
         let (chunks, stream) = mpsc::channel(BUFFERED_CHUNKS);
         let (described, completed) = oneshot::channel();
-        tokio::task::spawn_blocking(move || {
+        spawn_blocking(move || {
             // This may have to count the keys one by one.
             backup::describe(&mut header, &groups);
             header.groups.iter_mut().zip(indexes).for_each(|(header, group)| header.group = group);

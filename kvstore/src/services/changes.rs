@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use kvstore_engine::{
     Machine, Reply, Settings,
     changes::{ChangeSettings, is_outdated, stream_name},
     op,
 };
-use paxos::node::Read;
+use paxos::{internal::tasks::join_all, node::Read};
 use serde::{Deserialize, Serialize};
 
 use crate::{

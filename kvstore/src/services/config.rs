@@ -5,13 +5,12 @@
 //! a stored value would not reach such a change, so `CONFIG RESET` also stores a marker.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use kvstore_engine::{Operation, Reply, Settings as Stored, changes::ChangeSettings, op};
-use paxos::node::Read;
+use paxos::{internal::SmallMap, node::Read};
 
 use super::{
     changes,
@@ -30,7 +29,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) const RELOAD_SETTINGS_REQUEST: &[u8] = b"reload-settings";
 
-type Values = BTreeMap<&'static str, String>;
+type Values = SmallMap<&'static str, String>;
 
 #[derive(Debug)]
 pub(crate) struct Config {

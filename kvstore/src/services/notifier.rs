@@ -9,11 +9,11 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
 use kvstore_engine::{
     DATABASES,
     events::{Classes, Event, Feed, Notification},
 };
+use paxos::internal::tasks::join_all;
 
 use super::{
     blocking::BlockedClients,

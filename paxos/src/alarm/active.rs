@@ -1,10 +1,10 @@
 //! The active alarms of one group or node.
 
-use std::{boxed::Box, collections::BTreeMap, fmt, string::String, sync::Mutex, vec::Vec};
+use std::{boxed::Box, fmt, string::String, sync::Mutex, vec::Vec};
 
 use super::kind::{AlarmKind, Severity};
 use crate::{
-    support::{text, unwind::lock},
+    support::{SmallMap, text, unwind::lock},
     types::{GroupId, NodeId},
 };
 
@@ -58,7 +58,7 @@ impl fmt::Display for Alarm {
 pub struct Alarms {
     node: NodeId,
     group: Option<GroupId>,
-    kinds: Mutex<BTreeMap<AlarmKind, History>>,
+    kinds: Mutex<SmallMap<AlarmKind, History>>,
     /// Increments `paxos_alarms_total`.
     count_fault: Box<dyn Fn() + Send + Sync>,
 }

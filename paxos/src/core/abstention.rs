@@ -8,7 +8,7 @@
 //! A voter's answer is its [evidence](super::evidence), which quarantines a copy that lacks a vote. A copy learns chosen
 //! entries, because its membership may name voters that have left, and omit those that have the evidence.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 use super::{
     Base, Replica, extension::Extension, message::Message, report::AcceptorId, status::Standing,
@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     planted::{self, Bug},
+    support::SmallMap,
     types::{MAX_MEMBERS, Member, NodeId, Slot, StorageId},
 };
 
@@ -28,7 +29,7 @@ pub(super) struct Abstention {
 
 #[derive(Clone, Debug, Default, Hash)]
 struct Answers {
-    disks: BTreeMap<NodeId, StorageId>,
+    disks: SmallMap<NodeId, StorageId>,
     /// The newest membership that any of them has.
     version: u64,
 }

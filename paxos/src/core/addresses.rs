@@ -5,17 +5,20 @@
 //! chosen. In every role, the replica therefore rotates through a node's addresses for as long as the node does not
 //! reply. This affects only liveness: a moved voter must still promise again.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 use super::{Base, io::Output, message::Message};
-use crate::types::{Member, NodeId, Time};
+use crate::{
+    support::SmallMap,
+    types::{Member, NodeId, Time},
+};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Addresses {
     /// Whether the last [`Output::Peers`] differed from the membership in effect.
     is_overriding: bool,
     /// The nodes that have several addresses.
-    rotations: BTreeMap<NodeId, Rotation>,
+    rotations: SmallMap<NodeId, Rotation>,
     rotate_at: Option<Time>,
 }
 
@@ -61,7 +64,7 @@ impl Base {
         let mut peers = self.newest_membership().1.clone();
         let accepted: Vec<_> =
             self.log.accepted_memberships().filter(|next| next.version > peers.version).collect();
-        let mut known: BTreeMap<NodeId, Vec<&Member>> = BTreeMap::new();
+        let mut known: SmallMap<NodeId, Vec<&Member>> = SmallMap::new();
         for member in [&peers].into_iter().chain(&accepted).flat_map(|it| &it.members) {
             let places = known.entry(member.node).or_default();
             if places.iter().all(|place| place.address != member.address) {

@@ -14,11 +14,14 @@
 //! peer stops responding, or if the pinned entries exceed 1 GiB or four times the snapshot's size, whichever is
 //! more.
 
-use alloc::{boxed::Box, collections::BTreeMap};
+use alloc::boxed::Box;
 use core::{mem, time::Duration};
 
 use super::{Base, Replica, catch_up::NoChunk};
-use crate::types::{NodeId, Slot, Time};
+use crate::{
+    support::SmallMap,
+    types::{NodeId, Slot, Time},
+};
 
 /// Maximum number of transfers that pin the log. Further peers are served without pinning it.
 const MAX_TRANSFERS: usize = 64;
@@ -52,7 +55,7 @@ pub(super) struct Checkpoints {
     retry_full_at: Time,
     /// The consecutive failures of full snapshots, up to [`MAX_RETRY_DOUBLINGS`].
     full_failures: u32,
-    transfers: BTreeMap<NodeId, Transfer>,
+    transfers: SmallMap<NodeId, Transfer>,
     /// The slot of an obsolete snapshot that has not yet been returned by
     /// [`Replica::take_obsolete_snapshots`].
     obsolete: Option<Slot>,

@@ -9,7 +9,7 @@
 //! A replica with a damaged chosen entry runs phase 1 only to repair it. Its peers may hold the entry without knowing
 //! that it is chosen, and be unable to lead until they have this replica's state.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 use super::{
@@ -20,7 +20,10 @@ use super::{
     report::{AcceptorId, Reported},
     transition::Transition,
 };
-use crate::types::{Ballot, NodeId, Slot, StorageId, Time};
+use crate::{
+    support::SmallMap,
+    types::{Ballot, NodeId, Slot, StorageId, Time},
+};
 
 /// How far above its commit index a replica may plausibly hold entries, in addition to its window. This
 /// allows for the stored commit index lagging after a crash.
@@ -31,7 +34,7 @@ const MAX_PLAUSIBLE_TAIL: u64 = 1 << 20;
 pub(super) struct PreVote {
     pub(super) ballot: Ballot,
     /// The voters that granted the pre-vote, with their storage ids.
-    granted: BTreeMap<NodeId, StorageId>,
+    granted: SmallMap<NodeId, StorageId>,
 }
 
 impl PreVote {
@@ -53,7 +56,7 @@ impl PreVote {
         let others = base.log.members().voters().filter(|voter| *voter != base.identity.node).collect();
         base.broadcast_evidence();
         base.send_all(others, Message::Canvass { ballot, chosen: base.log.chosen() });
-        Some(Self { ballot, granted: BTreeMap::from([base.own()]) })
+        Some(Self { ballot, granted: SmallMap::from([base.own()]) })
     }
 
     pub(super) fn on_granted(&mut self, base: &Base, (from, storage): AcceptorId) -> Transition {

@@ -8,13 +8,13 @@
 //! A peer that has the membership already answers with its commit index, once the membership is durable there. That
 //! answer is its *confirmation*.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 
 use super::{Base, io::Receivers, log::Deferred, message::Message, promises::is_quorum, report::AcceptorId};
-use crate::types::{ChosenMembership, MAX_MEMBERS, NodeId, Slot, StorageId, Time};
+use crate::{
+    support::{SmallMap, SmallSet},
+    types::{ChosenMembership, MAX_MEMBERS, NodeId, Slot, StorageId, Time},
+};
 
 /// Enough for all current and former members. Further peers retry.
 const MAX_PEERS: usize = 2 * MAX_MEMBERS;
@@ -22,11 +22,11 @@ const MAX_PEERS: usize = 2 * MAX_MEMBERS;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Introductions {
     /// The peers that were sent the latest membership recently, each with the earliest time to repeat that.
-    sent: BTreeMap<NodeId, Time>,
+    sent: SmallMap<NodeId, Time>,
     /// The members that have stored the latest membership as chosen. Includes this node once it has.
-    confirmed: BTreeMap<NodeId, StorageId>,
+    confirmed: SmallMap<NodeId, StorageId>,
     /// The peers that wait for this node's confirmation.
-    unanswered: BTreeSet<NodeId>,
+    unanswered: SmallSet<NodeId>,
 }
 
 impl Introductions {

@@ -6,12 +6,15 @@ use alloc::{
 };
 
 use super::report::{AcceptorId, Reported};
-use crate::types::{Accepted, Member, Membership, NodeId, Slot, StorageId};
+use crate::{
+    support::SmallMap,
+    types::{Accepted, Member, Membership, NodeId, Slot, StorageId},
+};
 
 /// The promises for one ballot.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Promises {
-    reports: BTreeMap<NodeId, Report>,
+    reports: SmallMap<NodeId, Report>,
     /// The highest-ballot entry reported for each slot that has not been re-proposed yet.
     found: BTreeMap<Slot, Accepted>,
 }

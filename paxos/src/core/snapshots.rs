@@ -3,10 +3,7 @@
 //! The core makes the decisions and the driver moves the bytes. A snapshot is installed only after the driver
 //! has verified all of it and made it durable.
 
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, VecDeque},
-};
+use alloc::{boxed::Box, collections::VecDeque};
 
 use super::{
     Base,
@@ -14,9 +11,12 @@ use super::{
     checkpoints::Checkpoints,
     io::Output,
 };
-use crate::planted::{self, Bug};
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{ChosenMembership, NodeId, Slot, Time};
+use crate::{
+    planted::{self, Bug},
+    support::SmallMap,
+};
 
 /// Maximum number of peers tracked as catching up from this node. The log is not retained for further ones.
 const MAX_READERS: usize = 64;
@@ -47,7 +47,7 @@ pub(super) struct Snapshots {
     is_trim_paused: bool,
     /// An event may have made more of the log trimmable.
     is_trim_due: bool,
-    readers: BTreeMap<NodeId, Reader>,
+    readers: SmallMap<NodeId, Reader>,
     /// Set if the state machine is on disk.
     pub(super) checkpoints: Option<Box<Checkpoints>>,
 }

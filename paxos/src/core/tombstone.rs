@@ -11,13 +11,14 @@
 //! The old group may survive on nodes that are not initial voters. A replica that has stopped being bound must never
 //! return to it, so a new bootstrap *supersedes* the deleted logs, and `crate::cluster::identity` treats their groups as foreign.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Base, Replica, report::DurableState};
 use crate::{
     planted::{self, Bug},
+    support::SmallSet,
     types::{Ballot, GroupIdentity, NodeId, Slot},
 };
 
@@ -95,7 +96,7 @@ pub(super) struct Forgotten {
     tombstone: Tombstone,
     /// The initial members that have reported a log without any entry. One that merely knows of no chosen membership may
     /// hold an acknowledged write.
-    empty_logs: BTreeSet<NodeId>,
+    empty_logs: SmallSet<NodeId>,
 }
 
 impl Replica {

@@ -16,16 +16,13 @@
 //! peer could tell it that they are chosen. A witness that skips ahead continues from the lowest header that is
 //! ahead of it.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    vec,
-    vec::Vec,
-};
+use alloc::{collections::VecDeque, vec, vec::Vec};
 
 use super::{Base, extension::Extension, io::Output, status::Standing};
 use crate::{
     planted::{self, Bug},
     snapshot::SnapshotHeader,
+    support::{SmallMap, SmallSet},
     types::{Member, NodeId, Role, Slot, Time},
 };
 
@@ -40,7 +37,7 @@ pub(super) struct Witness {
     /// The unsaved headers at the ends of snapshot intervals, oldest first. Replay recreates them after a restart.
     intervals: VecDeque<SnapshotHeader>,
     /// The slot that each member has confirmed in this incarnation.
-    confirmed: BTreeMap<NodeId, Slot>,
+    confirmed: SmallMap<NodeId, Slot>,
     ask_at: Time,
     skip: Option<Skip>,
     /// The slot of the header that the driver is saving.
@@ -56,7 +53,7 @@ enum Skip {
     /// Waits for the headers of these peers. The lowest one leaves the witness with the entries that the slowest
     /// of them lacks.
     Asking {
-        peers: BTreeSet<NodeId>,
+        peers: SmallSet<NodeId>,
         until: Time,
         lowest: Option<SnapshotHeader>,
     },
@@ -204,7 +201,7 @@ impl Base {
     /// Asks `source` and the other members with data for their headers.
     pub(super) fn skip_ahead(&mut self, source: NodeId) {
         let has_data = |peer: &NodeId| self.log.members().member(*peer).is_none_or(|it| !it.is_witness());
-        let peers: BTreeSet<_> =
+        let peers: SmallSet<_> =
             self.catch_up_sources().into_iter().filter(has_data).chain([source]).collect();
         self.send_all(peers.iter().copied().collect(), Extension::AskStored.message(Vec::new()));
         if let Some(witness) = &mut self.witness {

@@ -1,6 +1,6 @@
 //! The alarms that follow from a replica's status, and those of the protocol. The others are raised where their cause is.
 
-use std::{collections::BTreeMap, format, string::String, time::Duration};
+use std::{format, string::String, time::Duration};
 
 use super::{
     context::{Context, GroupView},
@@ -12,6 +12,7 @@ use super::{
 use crate::{
     alarm::AlarmKind,
     core::{Alarm, Replica, Status},
+    support::SmallMap,
     types::{Member, NodeId, StorageId, Time},
 };
 
@@ -20,7 +21,7 @@ pub(super) const SHOWN: Duration = Duration::from_hours(1);
 
 /// The last inconsistency with each peer. It ends when that peer's disk leaves the group.
 #[derive(Default)]
-pub(super) struct Incidents(BTreeMap<Option<NodeId>, Incident>);
+pub(super) struct Incidents(SmallMap<Option<NodeId>, Incident>);
 
 struct Incident {
     at: Time,

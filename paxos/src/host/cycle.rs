@@ -1,6 +1,6 @@
 //! The host's entry points, which pass each input and each output of the replica to the part that owns it.
 
-use std::{boxed::Box, collections::BTreeSet, string::String, sync::Arc, vec::Vec};
+use std::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
@@ -42,7 +42,10 @@ use crate::{
     recovery::{fence::Fence, poison::Skip, state::Opened},
     snapshot::{Chunk, SnapshotError},
     state_machine::{FaultKind, Persistent},
-    support::unwind::{caught, lock},
+    support::{
+        SmallSet,
+        unwind::{caught, lock},
+    },
     types::{Ballot, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension},
 };
@@ -75,7 +78,7 @@ pub(crate) struct Host<C> {
     parts: Parts,
     gauges: Gauges,
     /// Peers to which the transport has refused a message since the last flush.
-    refused: BTreeSet<NodeId>,
+    refused: SmallSet<NodeId>,
     /// The last slot that the machine gets, after [`Event::StopApplying`].
     final_slot: Option<Slot>,
     admission: Admission<C>,
@@ -205,7 +208,7 @@ impl<C> Host<C> {
             base,
             parts,
             gauges: Gauges::default(),
-            refused: BTreeSet::new(),
+            refused: SmallSet::new(),
             final_slot: None,
             admission: Admission::new(),
         })

@@ -1,7 +1,6 @@
 //! Owns a replica's [`Condition`], and its alarms and metrics. The host, the thread that applies, the watchdog and the handles share it.
 
 use std::{
-    collections::BTreeMap,
     format,
     string::String,
     sync::{
@@ -14,7 +13,7 @@ use super::{condition::Condition, end::End};
 use crate::{
     alarm::{AlarmKind, Alarms},
     metrics::GroupMetrics,
-    support::{text, unwind::lock},
+    support::{SmallMap, text, unwind::lock},
     types::{GroupId, NodeId},
 };
 
@@ -112,7 +111,7 @@ pub(crate) struct Health {
     /// The state is disputed, or a replaced one is still reported, so only an operator may delete the replica.
     pub(crate) has_unique_state: AtomicBool,
     /// Each cause that applies, with its condition and its reason.
-    causes: Mutex<BTreeMap<Cause, (Condition, String)>>,
+    causes: Mutex<SmallMap<Cause, (Condition, String)>>,
     /// The index of the resulting condition, which every request reads without a lock.
     current: AtomicU8,
 }
@@ -147,7 +146,11 @@ impl Health {
         if condition.votes() || !condition.is_running() {
             return condition;
         }
-        lock(&self.causes).range(..Cause::Copied).next_back().map_or(Condition::Serving, |(_, (it, _))| *it)
+        let causes = lock(&self.causes);
+        causes
+            .iter()
+            .rfind(|(cause, _)| **cause < Cause::Copied)
+            .map_or(Condition::Serving, |(_, (it, _))| *it)
     }
 
     /// Whether `cause` applies, even if another one determines the condition.

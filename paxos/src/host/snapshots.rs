@@ -8,7 +8,7 @@
 
 use std::{
     boxed::Box,
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     format,
     string::{String, ToString},
     time::Duration,
@@ -31,6 +31,7 @@ use crate::{
     recovery::poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::{FaultKind, MachineError, SnapshotSource},
+    support::SmallMap,
     types::{NodeId, Slot, Time},
 };
 
@@ -70,14 +71,14 @@ pub(super) struct Snapshots {
     /// including the tail that is retained for peers and subscribers.
     frozen: Option<(PersistId, Job)>,
     /// For each peer, the rest of the block that was last read for it, with its snapshot's slot and its offset.
-    read_ahead: BTreeMap<NodeId, (Slot, u64, Chunk)>,
+    read_ahead: SmallMap<NodeId, (Slot, u64, Chunk)>,
     /// Received chunks with their snapshot's slot and their offset.
     to_store: VecDeque<(Slot, u64, Chunk)>,
     /// The offset after each of the chunks that a job is storing. One job runs at a time.
     storing: Vec<u64>,
     /// Received snapshots that await their restore, each with the commands that its state has skipped. They are
     /// kept open, because the store deletes old snapshots when newer ones arrive.
-    opened: BTreeMap<Slot, (Option<store::Opened>, BTreeSet<Skip>)>,
+    opened: SmallMap<Slot, (Option<store::Opened>, BTreeSet<Skip>)>,
     /// The last one whose snapshot could not be stored.
     failed_fetch: Option<FetchStatus>,
     /// Why a restore was interrupted, and its next attempt.

@@ -12,7 +12,7 @@
 
 mod decision;
 
-use std::{collections::BTreeMap, format, mem, string::String, time::Duration, vec::Vec};
+use std::{format, mem, string::String, time::Duration, vec::Vec};
 
 use self::decision::{Decision, Situation};
 use super::{
@@ -27,6 +27,7 @@ use super::{
 use crate::{
     core::{Input, Token},
     state_machine::interpreter::{Command, Interpreter, Record},
+    support::SmallMap,
     types::{Ballot, Member, NodeId, Slot, Time},
     wire::audit::{Extension, Standing},
 };
@@ -43,7 +44,7 @@ pub(super) struct Standby {
     leader: Option<Ballot>,
     /// The version of the membership to which this replica has reported.
     greeted: u64,
-    peers: BTreeMap<NodeId, (Time, Standing)>,
+    peers: SmallMap<NodeId, (Time, Standing)>,
     matches: Vec<Match>,
     /// The last slot at which a comparison has proved the state right.
     verified: Slot,

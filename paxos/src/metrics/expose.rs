@@ -1,11 +1,11 @@
 //! The Prometheus names, labels and help texts of node and group metrics.
 
-use std::{collections::BTreeMap, sync::Arc, vec::Vec};
+use std::{sync::Arc, vec::Vec};
 
 use super::{Exposition, GroupMetrics, Histogram, Kind, NodeMetrics};
-use crate::types::GroupId;
+use crate::{support::SmallMap, types::GroupId};
 
-type Groups<'a> = &'a BTreeMap<GroupId, Arc<GroupMetrics>>;
+type Groups<'a> = &'a SmallMap<GroupId, Arc<GroupMetrics>>;
 
 /// Writes all metrics of a node and its groups.
 pub(crate) fn expose(to: &mut Exposition, node: &NodeMetrics, groups: Groups<'_>) {
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn every_family_appears_once() {
-        let groups = BTreeMap::from([
+        let groups = SmallMap::from([
             (GroupId(1), Arc::new(GroupMetrics::default())),
             (GroupId(2), Arc::new(GroupMetrics::default())),
         ]);

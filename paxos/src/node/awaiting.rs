@@ -1,10 +1,10 @@
 //! The nodes that a leader notifies as soon as a command is chosen.
 
-use std::{collections::BTreeMap, vec::Vec};
+use std::vec::Vec;
 
 use tokio::time::Instant;
 
-use crate::types::NodeId;
+use crate::{support::SmallMap, types::NodeId};
 
 #[derive(Debug, Default)]
 pub(super) struct Awaiting {
@@ -13,7 +13,7 @@ pub(super) struct Awaiting {
     /// From `GroupExt::notify_promptly`.
     pub(super) named: Vec<NodeId>,
     /// The peers that have asked, each with the time until which that counts.
-    pub(super) asking: BTreeMap<NodeId, Instant>,
+    pub(super) asking: SmallMap<NodeId, Instant>,
 }
 
 impl Awaiting {

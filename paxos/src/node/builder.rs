@@ -1,6 +1,6 @@
 //! The builder for [`Node`].
 
-use std::{fmt, sync::Arc, time::SystemTime};
+use std::{boxed::Box, fmt, sync::Arc, time::SystemTime};
 
 use super::{
     config::Config,
@@ -145,7 +145,19 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     /// Fails if the configuration is invalid or the store or transport cannot be started. Nothing is left
     /// running, and only the store's incarnation may have changed.
     pub async fn spawn(self) -> Result<Node, NodeError> {
-        Node::start(self).await
+        let builder = NodeBuilder {
+            storage: Box::new(self.storage) as Box<dyn Storage>,
+            transport: Box::new(self.transport) as Box<dyn Transport>,
+            config: self.config,
+            snapshots: self.snapshots,
+            throttled: self.throttled,
+            discovery: self.discovery,
+            is_strict: self.is_strict,
+            is_witness: self.is_witness,
+            wall_clock: self.wall_clock,
+            distortion: self.distortion,
+        };
+        Node::start(builder).await
     }
 }
 

@@ -1,16 +1,18 @@
 //! Prevents concurrent adding and removing of the same group.
 
 use std::{
-    collections::BTreeMap,
     format,
     sync::{Arc, Mutex},
 };
 
 use super::{error::NodeError, tombstones};
-use crate::{support::unwind::lock, types::GroupId};
+use crate::{
+    support::{SmallMap, unwind::lock},
+    types::GroupId,
+};
 
 /// Groups whose addition or removal is in progress, or whose removal failed.
-pub(super) type UnfinishedGroups = Arc<Mutex<BTreeMap<GroupId, Unfinished>>>;
+pub(super) type UnfinishedGroups = Arc<Mutex<SmallMap<GroupId, Unfinished>>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unfinished {

@@ -1,15 +1,18 @@
 //! The timer queue of a worker's groups.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::types::{GroupId, Time};
+use crate::{
+    support::SmallMap,
+    types::{GroupId, Time},
+};
 
 /// Holds at most one deadline per group. Deadlines only move earlier: ignoring a postponement costs one
 /// spurious wakeup, which is cheaper than updating the queue for every message.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     in_order: BTreeSet<(Time, GroupId)>,
-    of_groups: BTreeMap<GroupId, Time>,
+    of_groups: SmallMap<GroupId, Time>,
 }
 
 impl Deadlines {

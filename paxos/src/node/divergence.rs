@@ -1,14 +1,6 @@
 //! Shows where replicas differ, and replaces a replica's state; see `paxos/book/operations/divergence.md`.
 
-use std::{
-    boxed::Box,
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    sync::atomic::Ordering::Relaxed,
-    time::Duration,
-    vec::Vec,
-};
+use std::{boxed::Box, format, string::String, sync::atomic::Ordering::Relaxed, time::Duration, vec::Vec};
 
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -22,6 +14,7 @@ use crate::{
     host::{self, Cause},
     recovery::listing::{Listing, Places, Scope},
     state_machine::row_digests::{self, Compared},
+    support::{SmallMap, SmallSet},
     types::{MAX_MEMBERS, NodeId, Slot},
     wire::audit::{Inquiry, Listed},
 };
@@ -171,10 +164,10 @@ impl Group {
         &self,
         scope: Scope,
         members: &[NodeId],
-    ) -> Result<BTreeMap<NodeId, Listed>, DivergenceError> {
+    ) -> Result<SmallMap<NodeId, Listed>, DivergenceError> {
         for _ in 0..MAX_ATTEMPTS {
             let answers = self.list(scope, members).await;
-            match answers.values().map(|listed| listed.slot).collect::<BTreeSet<_>>().len() {
+            match answers.values().map(|listed| listed.slot).collect::<SmallSet<_>>().len() {
                 0 => return Err(DivergenceError("no replica has answered; the group needs a leader".into())),
                 1 => return Ok(answers),
                 _ => {}
@@ -183,7 +176,7 @@ impl Group {
         Err(DivergenceError("the replicas keep answering at different slots; try again".into()))
     }
 
-    async fn list(&self, scope: Scope, members: &[NodeId]) -> BTreeMap<NodeId, Listed> {
+    async fn list(&self, scope: Scope, members: &[NodeId]) -> SmallMap<NodeId, Listed> {
         let mut listed = self.0.listed.get_or_init(|| broadcast::Sender::new(MAX_MEMBERS)).subscribe();
         let id = self.0.clock.now().since_origin().as_nanos() as u64;
         self.0.notify(Event::Host(host::Event::Inquire(Box::new(Inquiry { id, scope }))));
@@ -191,7 +184,7 @@ impl Group {
         self.compare_digests();
         let began = Instant::now();
         let mut limit = MAX_WAIT;
-        let mut answers = BTreeMap::new();
+        let mut answers = SmallMap::new();
         while answers.len() < members.len() && began.elapsed() < limit {
             match timeout(REQUEST_INTERVAL, listed.recv()).await {
                 Ok(Ok((node, answer))) if answer.id == id && members.contains(&node) => {
@@ -207,8 +200,8 @@ impl Group {
     }
 }
 
-fn summarize(members: &[NodeId], answers: &BTreeMap<NodeId, Listed>) -> Differences {
-    let builds: BTreeSet<_> = answers.values().map(|listed| listed.build).collect();
+fn summarize(members: &[NodeId], answers: &SmallMap<NodeId, Listed>) -> Differences {
+    let builds: SmallSet<_> = answers.values().map(|listed| listed.build).collect();
     let mut found = Differences { has_several_executables: builds.len() > 1, ..Differences::default() };
     let mut states: Vec<(Compared, &Listing, Vec<NodeId>)> = Vec::new();
     // A replica may have postponed its digest, although it has listed its contents.

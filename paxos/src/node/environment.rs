@@ -7,7 +7,7 @@ use std::{
     vec::Vec,
 };
 
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::sync::Semaphore;
 
 use super::{
     clock::Clock, config::Config, error::NodeError, exchange::Exchange, files::Files, findings::Findings,
@@ -19,7 +19,7 @@ use crate::{
     cluster::identity::DiskHistory,
     core,
     snapshot::SnapshotStore,
-    support::unwind::lock,
+    support::{tasks::spawn_blocking, unwind::lock},
     transport::{Peer, Transport},
     types::{Identity, NodeId, Slot},
 };

@@ -28,7 +28,7 @@ use crate::{
     error::ReadError,
     host::{self, GroupStatus, InSync, Inspection, Read},
     state_machine::StateMachine,
-    support::unwind::lock,
+    support::{tasks::spawn, unwind::lock},
     types::{NodeId, ProposalId, Slot},
 };
 
@@ -116,7 +116,7 @@ impl GroupExt for Group {
 
     fn catch_up_before_stale_reads(&self) {
         if !self.0.may_be_behind.swap(true, Relaxed) {
-            tokio::spawn(self.clone().catch_up());
+            spawn(self.clone().catch_up());
         }
     }
 

@@ -20,7 +20,6 @@ use std::{
 
 use tokio::{
     sync::Notify,
-    task::spawn_blocking,
     time::{Instant, timeout},
 };
 
@@ -31,7 +30,7 @@ use super::{
 };
 use crate::{
     host,
-    support::{directory, unwind::lock},
+    support::{directory, tasks::spawn_blocking, unwind::lock},
     types::{GroupId, StorageId},
 };
 

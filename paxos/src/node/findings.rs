@@ -1,9 +1,9 @@
 //! What the scrub has found, and has not repaired yet.
 
-use std::{collections::BTreeMap, format, string::String, sync::Mutex, vec::Vec};
+use std::{format, string::String, sync::Mutex, vec::Vec};
 
 use crate::{
-    support::unwind::lock,
+    support::{SmallMap, unwind::lock},
     types::{GroupId, Slot},
 };
 
@@ -13,7 +13,7 @@ pub(super) struct Findings {
     /// The first group whose state has lost a file, and the error.
     pub(super) state: Mutex<Option<(GroupId, String)>>,
     /// The slot of each group's snapshot that cannot be read, and the error.
-    pub(super) snapshots: Mutex<BTreeMap<GroupId, (Slot, String)>>,
+    pub(super) snapshots: Mutex<SmallMap<GroupId, (Slot, String)>>,
 }
 
 impl Findings {

@@ -35,7 +35,7 @@ use crate::{
     },
     host,
     peers::{self, Announcement, Beat, Change, Peers},
-    support::unwind::lock,
+    support::{SmallMap, unwind::lock},
     transport::Transport,
     types::{Identity, Incarnation, NodeId, StorageId},
     wire::{Frame, Outgoing, Prefix, WireError},
@@ -116,7 +116,7 @@ pub(crate) struct Liveness {
     /// Sends the next gossip early.
     pub(super) has_news: tokio::sync::Notify,
     /// The peers that have reported a stalled disk, each with the time until which that counts.
-    pub(super) stalled: Mutex<BTreeMap<NodeId, tokio::time::Instant>>,
+    pub(super) stalled: Mutex<SmallMap<NodeId, tokio::time::Instant>>,
     /// With placement, the membership of the home group, which lists all nodes.
     pub(crate) cluster: std::sync::OnceLock<tokio::sync::watch::Receiver<crate::Membership>>,
     /// With placement, this node's replica of the home group.

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration, vec::Vec};
 
+use futures_util::FutureExt as _;
 use tokio::time::timeout;
 
 use super::{environment::Environment, event::Event, group::Group, running::Node};
-use crate::{host, types::NodeId};
+use crate::{host, support::tasks::spawn, types::NodeId};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -46,8 +47,8 @@ pub(super) async fn avoid_leading(environment: Arc<Environment>) {
             let (excluded, able): (Vec<_>, Vec<_>) = others.partition(|voter| nodes.contains(voter));
             // A named successor is pinned, which would outlast the maintenance.
             match able.into_iter().find(|voter| reachable.contains(voter)) {
-                Some(_) if excluded.is_empty() => drop(tokio::spawn(group.retire())),
-                Some(successor) => drop(tokio::spawn(group.transfer_leadership(successor))),
+                Some(_) if excluded.is_empty() => drop(spawn(group.retire().map(drop))),
+                Some(successor) => drop(spawn(group.transfer_leadership(successor).map(drop))),
                 None => {}
             }
         }

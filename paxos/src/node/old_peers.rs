@@ -5,7 +5,6 @@
 //! dropped, which to the groups is a broken link. Nothing is stored, and a refusal ends with the process.
 
 use std::{
-    collections::BTreeMap,
     format,
     string::String,
     sync::{
@@ -17,7 +16,7 @@ use std::{
 };
 
 use crate::{
-    support::unwind::lock,
+    support::{SmallMap, unwind::lock},
     types::{Incarnation, NodeId, StorageId, Time},
 };
 
@@ -32,7 +31,7 @@ pub(super) struct OldPeers {
     /// Only the application knows what its releases announce.
     pub(super) is_old_announcement: OnceLock<fn(&[u8]) -> bool>,
     /// The refused processes, and when each was last heard.
-    refused: Mutex<BTreeMap<Sender, (Incarnation, Time)>>,
+    refused: Mutex<SmallMap<Sender, (Incarnation, Time)>>,
     /// Spares each frame the lock.
     has_any: AtomicBool,
 }

@@ -2,7 +2,6 @@
 
 use std::{
     boxed::Box,
-    collections::BTreeMap,
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -16,7 +15,7 @@ use async_trait::async_trait;
 use crate::{
     cluster::relay::{Arrival, Change, Relays},
     peers::Link,
-    support::unwind::lock,
+    support::{SmallMap, unwind::lock},
     transport::{Duplicate, Inbox, Outgoing, Peer, SendError, Transport, TransportCounters, TransportError},
     types::{Identity, NodeId, Time},
     wire::{Frame, WireError},
@@ -32,7 +31,7 @@ pub(super) struct SharedRelays {
 impl SharedRelays {
     pub(super) fn tick(
         &self,
-        links: BTreeMap<NodeId, Link>,
+        links: SmallMap<NodeId, Link>,
         now: Time,
     ) -> (Vec<(NodeId, Outgoing)>, Vec<Change>) {
         let mut relays = lock(&self.relays);
@@ -45,7 +44,7 @@ impl SharedRelays {
         lock(&self.relays).receive(frame, now)
     }
 
-    pub(super) fn routes(&self) -> BTreeMap<NodeId, NodeId> {
+    pub(super) fn routes(&self) -> SmallMap<NodeId, NodeId> {
         lock(&self.relays).routes().clone()
     }
 
@@ -55,14 +54,14 @@ impl SharedRelays {
     }
 }
 
-pub(super) struct Relaying<T> {
-    direct: T,
+pub(super) struct Relaying {
+    direct: Box<dyn Transport>,
     /// Relays need the node's identity, which is known only once its store is open.
     relays: OnceLock<Arc<SharedRelays>>,
 }
 
-impl<T> Relaying<T> {
-    pub(super) const fn new(direct: T) -> Self {
+impl Relaying {
+    pub(super) const fn new(direct: Box<dyn Transport>) -> Self {
         Self { direct, relays: OnceLock::new() }
     }
 
@@ -80,7 +79,7 @@ impl<T> Relaying<T> {
 }
 
 #[async_trait]
-impl<T: Transport> Transport for Relaying<T> {
+impl Transport for Relaying {
     async fn start(&self, inbox: Inbox) -> Result<(), TransportError> {
         self.direct.start(inbox).await
     }

@@ -2,7 +2,6 @@
 
 use std::{
     boxed::Box,
-    collections::BTreeMap,
     convert::Infallible,
     fmt, format,
     string::String,
@@ -15,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{
     sync::{broadcast, oneshot},
     task::{JoinHandle, JoinSet},
@@ -41,7 +41,7 @@ use crate::{
     peers::Announcement,
     recovery::state::LogState,
     storage::{Finding, RecoveredGroup},
-    support::{opaque::Opaque, unwind::lock},
+    support::{SmallMap, opaque::Opaque, unwind::lock},
     types::{GroupId, Identity, Incarnation, NodeId, Slot},
     wire::Outgoing,
 };
@@ -64,13 +64,13 @@ pub struct Node {
     /// Background tasks such as heartbeats, discovery and the scrub.
     pub(super) background: Vec<JoinHandle<()>>,
     /// The recovered state of groups that have not been added yet.
-    pub(super) recovered: Opaque<Mutex<BTreeMap<GroupId, Arc<RecoveredGroup>>>>,
-    pub(super) groups: Opaque<Mutex<BTreeMap<GroupId, Served>>>,
+    pub(super) recovered: Opaque<Mutex<SmallMap<GroupId, Arc<RecoveredGroup>>>>,
+    pub(super) groups: Opaque<Mutex<SmallMap<GroupId, Served>>>,
     pub(super) workers: Workers,
     /// Groups that are being added or removed.
     pub(super) changes: UnfinishedGroups,
     /// How many running replicas of each group have been removed since the node started.
-    pub(super) removals: Mutex<BTreeMap<GroupId, u64>>,
+    pub(super) removals: Mutex<SmallMap<GroupId, u64>>,
     /// Removals outlast the futures that began them.
     pub(super) removal_tasks: Opaque<Mutex<JoinSet<Result<(), NodeError>>>>,
     pub(crate) admits_clients: OnceLock<Arc<AtomicBool>>,
@@ -257,7 +257,11 @@ impl Node {
     /// It does not wait for a state machine that has [stalled](PoisonState::Stalled), and returns an error
     /// instead. End the process with [`std::process::exit`] then: dropping a tokio runtime would wait for the
     /// machine's thread.
-    pub async fn shutdown(mut self) -> Result<(), NodeError> {
+    pub fn shutdown(self) -> impl Future<Output = Result<(), NodeError>> + Send {
+        Box::pin(self.close()) as BoxFuture<'_, _>
+    }
+
+    async fn close(mut self) -> Result<(), NodeError> {
         self.transfer_leaderships().await;
         self.save_final_checkpoints().await;
         let removed = self.finish_removals().await;
@@ -302,7 +306,7 @@ impl Node {
                 if let Err(error) = group.save_snapshot().await {
                     tracing::info!(group = %group.id(), %error, "no checkpoint was saved before the shutdown");
                 }
-            });
+            }.boxed());
         }
         if tokio::time::timeout(CHECKPOINT_TIMEOUT, saves.join_all()).await.is_err() {
             tracing::warn!(
@@ -347,7 +351,7 @@ impl Drop for Node {
         self.stop_tasks();
         let transport = self.environment.transport.clone();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { transport.close().await });
+            runtime.spawn(async move { transport.close().await }.boxed());
         }
     }
 }

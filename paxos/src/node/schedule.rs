@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration, vec::Vec};
 
 use tokio::{sync::watch, time::Instant};
 
-use crate::types::NodeId;
+use crate::{support::SmallMap, types::NodeId};
 
 const MAX_DURATION: Duration = Duration::from_hours(24 * 366);
 /// Node ids come from the network.
@@ -22,7 +22,7 @@ pub(super) struct Request {
 
 /// In all methods, `now` is the Unix time.
 #[derive(Default)]
-pub(super) struct Schedule(watch::Sender<BTreeMap<NodeId, Request>>);
+pub(super) struct Schedule(watch::Sender<SmallMap<NodeId, Request>>);
 
 fn millis(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
@@ -75,7 +75,7 @@ impl Schedule {
             .collect()
     }
 
-    pub(super) fn changes(&self) -> watch::Receiver<BTreeMap<NodeId, Request>> {
+    pub(super) fn changes(&self) -> watch::Receiver<SmallMap<NodeId, Request>> {
         self.0.subscribe()
     }
 }

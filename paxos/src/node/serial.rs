@@ -7,9 +7,12 @@ use std::{
     vec::Vec,
 };
 
-use tokio::{sync::oneshot, task::spawn_blocking};
+use tokio::sync::oneshot;
 
-use crate::support::unwind::{caught, lock};
+use crate::support::{
+    tasks::spawn_blocking,
+    unwind::{caught, lock},
+};
 
 type Job = Box<dyn FnOnce() + Send>;
 

@@ -2,7 +2,6 @@
 
 use std::{
     boxed::Box,
-    collections::BTreeMap,
     mem,
     string::String,
     sync::{
@@ -34,7 +33,7 @@ use crate::{
     metrics::GroupMetrics,
     recovery::fence::Fence,
     state_machine::FileCheck,
-    support::{opaque::Opaque, unwind::lock},
+    support::{SmallMap, opaque::Opaque, unwind::lock},
     types::{Ballot, ClusterId, GroupId, GroupIdentity, Membership, NodeId, Slot},
     wire::skip::{SkipFrame, SkipMessage},
 };
@@ -238,7 +237,7 @@ pub(super) struct Mailbox {
 
 /// The running groups, for routing incoming frames.
 #[derive(Default)]
-pub(super) struct Routes(RwLock<BTreeMap<GroupId, Arc<Shared>>>);
+pub(super) struct Routes(RwLock<SmallMap<GroupId, Arc<Shared>>>);
 
 impl Routes {
     pub(super) fn add(&self, group: Arc<Shared>) {

@@ -18,7 +18,6 @@ use std::{
 
 use tokio::{
     sync::{Semaphore, oneshot, watch},
-    task::spawn_blocking,
     time::Instant,
 };
 
@@ -75,6 +74,7 @@ use crate::{
     storage::{RecoveredGroup, Storage, StorageError},
     support::{
         opaque::Opaque,
+        tasks::{spawn, spawn_blocking},
         unwind::{caught, lock},
     },
     transport::{self, Transport},
@@ -93,6 +93,8 @@ const MAX_RESPONDERS: usize = 1_024;
 
 /// A future that is compiled once, in this crate. An `async fn` is compiled in each crate that awaits it.
 type Compiled<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+type Erased = NodeBuilder<Box<dyn Storage>, Box<dyn Transport>>;
 
 /// The slot of the newest intact snapshot, or zero.
 fn newest_slot(found: &Found) -> Slot {
@@ -122,9 +124,11 @@ async fn wake_when_halted(mut reason: watch::Receiver<Option<String>>, routes: A
 }
 
 impl Node {
-    pub(super) async fn start<S: Storage, T: Transport>(
-        builder: NodeBuilder<S, T>,
-    ) -> Result<Self, NodeError> {
+    pub(super) fn start(builder: Erased) -> Compiled<'static, Result<Self, NodeError>> {
+        Box::pin(Self::open(builder))
+    }
+
+    async fn open(builder: Erased) -> Result<Self, NodeError> {
         let NodeBuilder {
             storage,
             transport,
@@ -244,18 +248,18 @@ impl Node {
             halt,
         });
         let mut background = vec![
-            tokio::spawn(monitor),
-            tokio::spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
-            tokio::spawn(duplicates::watch(environment.clone())),
-            tokio::spawn(environment.files.clone().watch(environment.config.storage_thread)),
-            tokio::spawn(gossip::run(environment.clone())),
-            tokio::spawn(maintenance::avoid_leading(environment.clone())),
-            tokio::spawn(skipping::serve(environment.clone(), skip_messages)),
+            spawn(monitor),
+            spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
+            spawn(duplicates::watch(environment.clone())),
+            spawn(environment.files.clone().watch(environment.config.storage_thread)),
+            spawn(gossip::run(environment.clone())),
+            spawn(maintenance::avoid_leading(environment.clone())),
+            spawn(skipping::serve(environment.clone(), skip_messages)),
         ];
-        background.extend(discovery.map(|with| tokio::spawn(discovery::search(environment.clone(), with))));
+        background.extend(discovery.map(|with| spawn(discovery::search(environment.clone(), with))));
         if environment.config.scrub_bytes_per_second > 0 {
-            background.push(tokio::spawn(scrub::watch_files(environment.clone())));
-            background.push(tokio::spawn(scrub::run(environment.clone(), metrics.clone())));
+            background.push(spawn(scrub::watch_files(environment.clone())));
+            background.push(spawn(scrub::run(environment.clone(), metrics.clone())));
         }
         Ok(Self {
             workers: Workers::start(&environment),
@@ -314,15 +318,7 @@ impl Node {
         membership: Membership,
         machine: M,
     ) -> Result<Group, NodeError> {
-        if membership.voters().next().is_none() {
-            return Err(NodeError::Configuration(format!(
-                "the membership of group {group} has no voter; name at least one member with the role voter"
-            )));
-        }
-        if membership.member(self.environment.identity.node).is_none() {
-            tracing::warn!(%group, node = %self.environment.identity.node, "not a member of the group");
-        }
-        self.serve_group(group, membership, machine).await
+        self.open_group(group, Some(membership), Box::new(machine)).await
     }
 
     /// Joins an existing group without knowing its membership.
@@ -338,26 +334,22 @@ impl Node {
     ///
     /// As for [`add_group`](Self::add_group).
     pub async fn join_group<M: StateMachine>(&self, group: GroupId, machine: M) -> Result<Group, NodeError> {
-        self.serve_group(group, Membership::default(), machine).await
+        self.open_group(group, None, Box::new(machine)).await
     }
 
-    async fn serve_group<M: StateMachine>(
+    /// Adds a group with its `initial` membership, or joins it without one.
+    pub(crate) fn open_group(
         &self,
         group: GroupId,
-        membership: Membership,
-        machine: M,
-    ) -> Result<Group, NodeError> {
-        self.check_machine::<M>(group)?;
-        self.open_group(group, membership, Box::new(machine)).await
-    }
-
-    fn open_group(
-        &self,
-        group: GroupId,
-        membership: Membership,
+        initial: Option<Membership>,
         machine: Box<dyn AnyMachine>,
     ) -> Compiled<'_, Result<Group, NodeError>> {
         Box::pin(async move {
+            if let Some(membership) = &initial {
+                self.check_initial(group, membership)?;
+            }
+            self.check_machine(group, &*machine)?;
+            let membership = initial.unwrap_or_default();
             let (_changing, recovered) = self.reserve_group(group).await?;
             let own = Provenance::new(self.environment.identity, group);
             let log = LogState::of(&recovered);
@@ -379,6 +371,18 @@ impl Node {
             }
             self.start_replica(group, membership, &recovered, machine, opened).await
         })
+    }
+
+    fn check_initial(&self, group: GroupId, membership: &Membership) -> Result<(), NodeError> {
+        if membership.voters().next().is_none() {
+            return Err(NodeError::Configuration(format!(
+                "the membership of group {group} has no voter; name at least one member with the role voter"
+            )));
+        }
+        if membership.member(self.environment.identity.node).is_none() {
+            tracing::warn!(%group, node = %self.environment.identity.node, "not a member of the group");
+        }
+        Ok(())
     }
 
     /// Prevents other calls from adding or removing the group, and returns its recovered state.

@@ -47,7 +47,10 @@ use crate::{
     host::{self, Loaded},
     metrics::NodeMetrics,
     storage::{Recovered, Storage, StorageError},
-    support::unwind::lock,
+    support::{
+        tasks::{spawn, spawn_blocking, spawn_thread},
+        unwind::lock,
+    },
     transport::{Outgoing, Transport},
     types::{GroupId, NodeId, Slot, WriteBatch, WriteOp},
 };
@@ -137,16 +140,16 @@ impl Handle {
         let result = closed.await;
         let thread = lock(&self.thread).take();
         if let Some(thread) = thread {
-            let _ = task::spawn_blocking(|| thread.join()).await;
+            let _ = spawn_blocking(|| thread.join()).await;
         }
         result.unwrap_or(Ok(()))
     }
 }
 
 /// Opens the store on its own thread (or as a task, see [`Config::storage_thread`]).
-pub(super) async fn start<S: Storage>(
+pub(super) async fn start(
     config: &Config,
-    storage: S,
+    storage: Box<dyn Storage>,
     transport: Weak<dyn Transport>,
     metrics: Arc<NodeMetrics>,
     halt: Halt,
@@ -172,13 +175,11 @@ pub(super) async fn start<S: Storage>(
             .enable_all()
             .build()
             .map_err(|cause| StorageError::io("starting the storage thread's runtime", cause))?;
-        let thread = thread::Builder::new()
-            .name("paxos-storage".into())
-            .spawn(move || runtime.block_on(server.run(opened)))
+        let thread = spawn_thread("paxos-storage", move || runtime.block_on(server.run(opened)))
             .map_err(|cause| StorageError::io("starting the storage thread", cause))?;
         Some(thread)
     } else {
-        tokio::spawn(server.run(opened));
+        spawn(server.run(opened));
         None
     };
     let handle = Handle { jobs, thread: Mutex::new(thread) };
@@ -188,10 +189,10 @@ pub(super) async fn start<S: Storage>(
     }
 }
 
-struct Server<S> {
+struct Server {
     /// Whether [`Storage::reclaim`] may have work.
     may_reclaim: bool,
-    storage: S,
+    storage: Box<dyn Storage>,
     transport: Weak<dyn Transport>,
     jobs: mpsc::UnboundedReceiver<Job>,
     /// Received jobs, in order.
@@ -220,7 +221,7 @@ impl From<StorageError> for Exit {
     }
 }
 
-impl<S: Storage> Server<S> {
+impl Server {
     async fn run(mut self, opened: oneshot::Sender<Result<Recovered, StorageError>>) {
         let _watch = HaltOnPanic(self.halt.clone());
         match self.open().await {
@@ -454,7 +455,7 @@ impl<S: Storage> Server<S> {
                 self.serve_reads(&batch, Instant::now() + CHECK_INTERVAL).await?;
             }
             let began = Instant::now();
-            match self.storage.write(batch).await {
+            match (*self.storage).write(batch).await {
                 Ok(()) => {
                     if let Some(since) = waits_since {
                         let waited = began.duration_since(since);

@@ -1,7 +1,6 @@
 //! Runs the [rule for cluster time](crate::cluster::clock) on a node's clocks.
 
 use std::{
-    collections::BTreeSet,
     mem,
     string::ToString,
     sync::{
@@ -19,7 +18,7 @@ use crate::{
     alarm::{AlarmKind, Alarms},
     cluster::clock::{Alarm, Clock, Micros, Reading, Received, Surroundings, duration, micros},
     peers::Peers,
-    support::unwind::lock,
+    support::{SmallSet, unwind::lock},
     types::{NodeId, Time},
 };
 
@@ -40,7 +39,7 @@ pub(super) struct Timekeeper {
     suspension: Mutex<Suspension>,
     /// The system's clocks are read under this lock, so that readings reach the rule in order.
     rule: RwLock<Clock>,
-    voters: Mutex<(Instant, BTreeSet<Vec<NodeId>>)>,
+    voters: Mutex<(Instant, SmallSet<Vec<NodeId>>)>,
     /// These replace the voters until the flag is set.
     pub(super) expected: OnceLock<(Vec<NodeId>, Arc<AtomicBool>)>,
     alarms: Arc<Alarms>,
@@ -65,7 +64,7 @@ impl Timekeeper {
             wall_clock,
             suspension: Mutex::new(Suspension::new()),
             rule: RwLock::new(Clock::new(heartbeat_interval)),
-            voters: Mutex::new((Instant::now(), BTreeSet::new())),
+            voters: Mutex::new((Instant::now(), SmallSet::new())),
             expected: OnceLock::new(),
             alarms,
             raised: Mutex::new((Instant::now(), Vec::new())),
@@ -103,7 +102,7 @@ impl Timekeeper {
     pub(super) fn synchronize(&self, peers: &Peers, routes: &Routes) {
         let (collected_at, voters) = &mut *lock(&self.voters);
         if let Some((expected, _)) = self.expected.get().filter(|(_, have_votes)| !have_votes.load(Relaxed)) {
-            *voters = [expected.clone()].into();
+            *voters = SmallSet::from_iter([expected.clone()]);
             *collected_at = Instant::now();
         } else if self.rule().skew().is_none() || collected_at.elapsed() >= VOTERS_LIFETIME {
             *voters = routes.all().iter().map(|group| group.membership.borrow().voters().collect()).collect();

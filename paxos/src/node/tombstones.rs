@@ -47,7 +47,10 @@ async fn read(environment: &Environment, group: GroupId) -> Result<Option<Tombst
     }
     let range = Range { group: TOMBSTONES, first: slot, last: slot, max_bytes: usize::MAX };
     let loaded = environment.storage.read(Job::Load, range).await.ok_or_else(|| environment.stopped())?;
-    Ok(loaded.entries.first().and_then(|(_, stored)| ciborium::from_reader(&stored.entry.payload[..]).ok()))
+    Ok(loaded
+        .entries
+        .first()
+        .and_then(|(_, stored)| ciborium::from_reader(&mut &stored.entry.payload[..]).ok()))
 }
 
 /// Fails if a removal has left a log behind. The log is deleted last, so without one the removal is complete.

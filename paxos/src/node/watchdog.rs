@@ -12,7 +12,6 @@
 use std::{
     any::Any,
     boxed::Box,
-    collections::BTreeMap,
     convert::Infallible,
     io, mem,
     sync::{
@@ -20,7 +19,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
         mpsc::{self, RecvTimeoutError},
     },
-    thread::{self, JoinHandle},
+    thread::JoinHandle,
     time::Duration,
     vec::Vec,
 };
@@ -29,7 +28,7 @@ use tokio::runtime;
 
 use super::{environment::Environment, outbox::Outbox};
 use crate::{
-    support::unwind::lock,
+    support::{SmallMap, tasks::spawn_thread, unwind::lock},
     types::{GroupId, NodeId},
     wire::Outgoing,
 };
@@ -59,7 +58,7 @@ pub(super) struct Activity {
     /// Set by the watchdog when it finds the worker stalled.
     was_stalled: AtomicBool,
     /// The last heartbeat or heartbeat reply to each peer, under the group's current leader.
-    heartbeats: Mutex<BTreeMap<GroupId, BTreeMap<NodeId, Outgoing>>>,
+    heartbeats: Mutex<SmallMap<GroupId, SmallMap<NodeId, Outgoing>>>,
     /// The worker, while its task calls a state machine on a runtime with other threads.
     pub(super) parked: Mutex<Option<Box<dyn Parked>>>,
 }
@@ -86,8 +85,7 @@ impl Activity {
 
     /// Moves the heartbeats of all groups but `kept`.
     pub(super) fn move_heartbeats(&self, to: &Self, kept: GroupId) {
-        let moved: BTreeMap<_, _> =
-            lock(&self.heartbeats).extract_if(.., |group, _| *group != kept).collect();
+        let moved: SmallMap<_, _> = lock(&self.heartbeats).extract_if(|group, _| *group != kept).collect();
         *lock(&to.heartbeats) = moved;
     }
 
@@ -150,7 +148,7 @@ impl Watchdog {
         let runtime = runtime::Handle::current();
         let (running, stopped) = mpsc::channel();
         let period = environment.config.replica.election_timeout / CHECKS_PER_ELECTION_TIMEOUT;
-        let thread = thread::Builder::new().name("paxos-watchdog".into()).spawn(move || {
+        let thread = spawn_thread("paxos-watchdog", move || {
             // A transport may rely on being called inside a runtime.
             let _entered = runtime.enter();
             let mut unchecked = Duration::ZERO;

@@ -10,7 +10,7 @@
 use std::{
     any::Any,
     boxed::Box,
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     convert::Infallible,
     mem,
     pin::Pin,
@@ -40,7 +40,9 @@ use super::{
 use crate::{
     host::{self, Budget, End, Read},
     support::{
+        SmallMap,
         opaque::{Opaque, WeakOpaque},
+        tasks::spawn,
         unwind::{caught, lock},
     },
     types::{GroupId, Time},
@@ -113,10 +115,10 @@ impl WorkerHandle {
             mail,
             requests: requested,
             taken_request: None,
-            groups: BTreeMap::new(),
+            groups: SmallMap::new(),
             deadlines: Deadlines::default(),
             busy: VecDeque::new(),
-            left_behind: BTreeMap::new(),
+            left_behind: SmallMap::new(),
             iteration: Iteration::new(environment.clock.now()),
             spare: None,
             calling: GroupId::default(),
@@ -128,7 +130,7 @@ impl WorkerHandle {
         if let Some(watchdog) = watchdog {
             watchdog.watch(&worker.iteration.activity);
         }
-        tokio::spawn(worker.run());
+        spawn(worker.run());
         Self {
             mailbox: Opaque::new(Mailbox { events, requests }),
             groups: Opaque::new(groups),
@@ -196,11 +198,11 @@ struct Worker {
     requests: mpsc::UnboundedReceiver<(Arc<Shared>, UserRequest)>,
     /// A request that was received but not processed yet.
     taken_request: Option<(Arc<Shared>, UserRequest)>,
-    groups: BTreeMap<GroupId, Arc<Registration>>,
+    groups: SmallMap<GroupId, Arc<Registration>>,
     deadlines: Deadlines,
     /// The groups in this iteration. Between iterations, the groups with work left.
     busy: VecDeque<Arc<Registration>>,
-    left_behind: BTreeMap<GroupId, LeftBehind>,
+    left_behind: SmallMap<GroupId, LeftBehind>,
     iteration: Iteration,
     /// Takes the place of `iteration` while the worker is [`Parked`].
     spare: Option<Iteration>,
@@ -511,7 +513,7 @@ impl Worker {
         self.deadlines.remove(id);
         self.iteration.activity.forget_heartbeats(id);
         match caught("ending a group panicked", || driver.end(&mut self.iteration, &end)) {
-            Ok(rest) => _ = tokio::spawn(rest),
+            Ok(rest) => _ = spawn(rest),
             Err(why) => tracing::error!(group = %id, why),
         }
     }
@@ -528,7 +530,7 @@ impl Parked for Worker {
         });
         self.left_behind.extend(blocked.map(|blocked| (id, blocked)));
         stalled.move_heartbeats(&activity, id);
-        tokio::spawn(self.run());
+        spawn(self.run());
         activity
     }
 }

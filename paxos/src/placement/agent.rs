@@ -5,7 +5,6 @@
 
 use std::{
     boxed::Box,
-    collections::BTreeMap,
     pin::pin,
     string::{String, ToString},
     sync::{Arc, Mutex},
@@ -13,6 +12,7 @@ use std::{
     vec::Vec,
 };
 
+use futures_util::FutureExt as _;
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep},
@@ -32,7 +32,7 @@ use crate::{
     node::{Group, Node},
     planted::{self, Bug},
     service::Origin,
-    support::unwind::lock,
+    support::{SmallMap, unwind::lock},
     types::{Change, GroupId, Membership, NodeId},
 };
 
@@ -91,11 +91,11 @@ impl Agent {
     /// Returns after `stop`, when all its tasks have ended.
     pub(super) async fn run(self: Arc<Self>, stop: impl Future<Output = ()>) {
         let mut tasks = JoinSet::new();
-        let mut tended = BTreeMap::<GroupId, AbortHandle>::new();
+        let mut tended = SmallMap::<GroupId, AbortHandle>::new();
         let planner = self.clone();
         let agent = self.clone();
-        tasks.spawn(async move { planning::run(&planner.node, &planner.client).await });
-        tasks.spawn(async move { agent.report().await });
+        tasks.spawn(async move { planning::run(&planner.node, &planner.client).await }.boxed());
+        tasks.spawn(async move { agent.report().await }.boxed());
         let mut stop = pin!(stop);
         let mut changes = self.client.map.clone();
         loop {
@@ -104,7 +104,7 @@ impl Agent {
             let map = changes.borrow_and_update().clone();
             for &group in map.groups.keys().filter(|_| map.is_enabled()) {
                 if !tended.contains_key(&group) && self.next_step(&map, group, self.led(group)).is_some() {
-                    tended.insert(group, tasks.spawn(self.clone().tend(group)));
+                    tended.insert(group, tasks.spawn(self.clone().tend(group).boxed()));
                 }
             }
             tokio::select! {

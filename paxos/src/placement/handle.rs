@@ -29,6 +29,7 @@ use super::{
 use crate::{
     node::{Group, Node, NodeError},
     service::Origin,
+    support::tasks::spawn,
     types::{GroupId, NodeId},
 };
 
@@ -104,7 +105,7 @@ impl Placement {
     fn spawn(node: &Arc<Node>, client: Client, agent: Agent) -> Self {
         let (stop, mut stopped) = watch::channel(false);
         let (ended, running) = mpsc::channel(1);
-        tokio::spawn(async move {
+        spawn(async move {
             Arc::new(agent).run(async move { _ = stopped.wait_for(|stop| *stop).await }).await;
             drop(running);
         });

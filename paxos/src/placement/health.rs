@@ -2,7 +2,7 @@
 //!
 //! A new leader starts its observations over, which can only delay a decision.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -10,6 +10,7 @@ use super::voters::Health;
 use crate::{
     core::Status,
     node::Node,
+    support::SmallMap,
     types::{NodeId, Slot},
 };
 
@@ -70,7 +71,7 @@ impl History {
 /// The observations of one leadership.
 #[derive(Debug)]
 pub struct Observer {
-    members: BTreeMap<NodeId, History>,
+    members: SmallMap<NodeId, History>,
     /// The commit index that a member must have reached.
     expected: Slot,
     /// The commit index that is expected next, and when it was read.
@@ -79,7 +80,7 @@ pub struct Observer {
 
 impl Default for Observer {
     fn default() -> Self {
-        Self { members: BTreeMap::new(), expected: Slot::ZERO, next: (Slot::ZERO, Instant::now()) }
+        Self { members: SmallMap::new(), expected: Slot::ZERO, next: (Slot::ZERO, Instant::now()) }
     }
 }
 
@@ -90,10 +91,10 @@ impl Observer {
         node: &Node,
         status: &Status,
         replace_after: Duration,
-    ) -> BTreeMap<NodeId, Health> {
+    ) -> SmallMap<NodeId, Health> {
         let now = Instant::now();
         let maintenance = node.maintenance();
-        let mut healths = BTreeMap::new();
+        let mut healths = SmallMap::new();
         if now - self.next.1 >= ALLOWED_LAG {
             self.expected = self.next.0;
             self.next = (status.chosen, now);

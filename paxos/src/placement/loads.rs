@@ -8,10 +8,8 @@
 //! quarter of a unit of the mean counts as exactly one. Such groups are therefore balanced by count alone. The
 //! fluctuation is taken to be a sixteenth.
 
-use std::collections::BTreeMap;
-
 use super::map::{GroupEntry, Map};
-use crate::types::NodeId;
+use crate::{support::SmallMap, types::NodeId};
 
 /// The relative size of an ordinary group.
 const UNIT: i64 = 64;
@@ -33,7 +31,7 @@ struct Load {
 }
 
 pub(super) struct Loads {
-    nodes: BTreeMap<NodeId, Load>,
+    nodes: SmallMap<NodeId, Load>,
     mean_bytes: i128,
 }
 
@@ -41,7 +39,7 @@ impl Loads {
     /// Counts the voters in `map`.
     pub(super) fn of(map: &Map) -> Self {
         let total: i128 = map.groups.values().map(|entry| i128::from(entry.bytes)).sum();
-        let mut loads = Self { nodes: BTreeMap::new(), mean_bytes: total / map.groups.len().max(1) as i128 };
+        let mut loads = Self { nodes: SmallMap::new(), mean_bytes: total / map.groups.len().max(1) as i128 };
         for entry in map.groups.values() {
             entry.voters.iter().for_each(|node| loads.add(*node, entry, 1));
         }

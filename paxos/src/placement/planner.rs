@@ -5,14 +5,7 @@
 //! either relieve a nearly full node or improve the [balance](super::loads). So a cluster without faults comes to a
 //! standstill.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    time::Duration,
-    vec::Vec,
-};
+use std::{cmp::Reverse, collections::BTreeSet, format, string::String, time::Duration, vec::Vec};
 
 use super::{
     loads::Loads,
@@ -22,6 +15,7 @@ use super::{
 };
 use crate::{
     planted::{self, Bug},
+    support::SmallMap,
     types::{GroupId, NodeId},
 };
 
@@ -29,7 +23,7 @@ use crate::{
 const CANCEL_AFTER: Duration = Duration::from_secs(30);
 
 /// The health of the home group's members. Any other node counts as dead.
-pub(super) type Healths = BTreeMap<NodeId, Health>;
+pub(super) type Healths = SmallMap<NodeId, Health>;
 
 pub(super) fn plan(map: &Map, healths: &Healths) -> Plan {
     let mut planner = Planner::new(map, healths);
@@ -417,13 +411,13 @@ impl Planner<'_> {
         if !self.moving.is_empty() {
             return;
         }
-        let mut preferred: BTreeMap<GroupId, NodeId> = self
+        let mut preferred: SmallMap<GroupId, NodeId> = self
             .map
             .groups
             .iter()
             .filter_map(|(group, entry)| Some((*group, entry.preferred_leader?)))
             .collect();
-        let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut led: SmallMap<NodeId, usize> = SmallMap::new();
         preferred.values().for_each(|node| *led.entry(*node).or_default() += 1);
         let mut has_improved = true;
         while std::mem::take(&mut has_improved) {
@@ -436,7 +430,7 @@ impl Planner<'_> {
                 let Some(best) = best.filter(is_better) else { continue };
                 *led.entry(*best).or_default() += 1;
                 if let Some(before) = preferred.insert(*group, *best) {
-                    led.entry(before).and_modify(|count| *count -= 1);
+                    *led.entry(before).or_default() -= 1;
                 }
                 has_improved = true;
             }

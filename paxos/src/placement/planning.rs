@@ -1,13 +1,13 @@
 //! Records the [planner](super::planner)'s decisions, on the leader of the home group.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
 use super::{
     client::Client, error::Error, health::Observer, home_members, planner, record::Record, voters::Health,
 };
-use crate::{NodeId, node::Node};
+use crate::{NodeId, node::Node, support::SmallMap};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a drained node gets to delete its replicas. It never deletes a quarantined or disputed one, or any if its disk fails.
@@ -20,7 +20,7 @@ pub(super) async fn run(node: &Node, client: &Client) {
         .while_leader(|_| async {
             let mut observer = Observer::default();
             let mut changes = client.map.clone();
-            let mut drained = BTreeMap::new();
+            let mut drained = SmallMap::new();
             while !matches!(timeout(INTERVAL, changes.changed()).await, Ok(Err(_))) {
                 if !client.local().is_enabled() {
                     observer = Observer::default();
@@ -38,7 +38,7 @@ async fn plan(
     node: &Node,
     client: &Client,
     observer: &mut Observer,
-    drained: &mut BTreeMap<NodeId, Instant>,
+    drained: &mut SmallMap<NodeId, Instant>,
 ) -> Result<(), Error> {
     // The map comes first, so that every node in it has had the chance to appear in the membership.
     let map = client.local();

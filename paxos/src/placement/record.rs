@@ -18,6 +18,7 @@ use super::map::{GroupEntry, MAX_GROUPS, Map, Move, NodeEntry, Policy};
 use crate::{
     planted::{self, Bug},
     recovery::fence::Fence,
+    support::SmallSet,
     types::{GroupId, Member, Membership, NodeId, StorageId},
 };
 
@@ -230,7 +231,7 @@ impl Map {
         if self.is_enabled() {
             return Ok(());
         }
-        if groups.iter().chain(self.groups.keys()).collect::<BTreeSet<_>>().len() > MAX_GROUPS {
+        if groups.iter().chain(self.groups.keys()).collect::<SmallSet<_>>().len() > MAX_GROUPS {
             return Err(format!("a placement map holds at most {MAX_GROUPS} groups"));
         }
         groups.iter().for_each(|group| _ = self.groups.entry(*group).or_default());

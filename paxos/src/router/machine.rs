@@ -6,7 +6,6 @@ use core::{
 };
 use std::{
     boxed::Box,
-    collections::BTreeMap,
     format,
     io::{self, Read},
     sync::Arc,
@@ -26,6 +25,7 @@ use crate::{
         ApplyCommand, Chosen, Contents, DigestSource, Digests, MachineError, ParallelReader, Persistent,
         QueryError, SnapshotSource, StateMachine, Visit, row_digests::RowDigests,
     },
+    support::SmallMap,
     types::Slot,
 };
 
@@ -45,7 +45,7 @@ pub(super) struct Routed {
 /// A [`StateMachine`] composed of several machines. See the [module documentation](super).
 #[derive(Default)]
 pub struct Router {
-    pub(super) machines: BTreeMap<MachineId, Routed>,
+    pub(super) machines: SmallMap<MachineId, Routed>,
     retired: Vec<MachineId>,
     applied: Slot,
     skipped: Arc<AtomicU64>,
@@ -54,7 +54,7 @@ pub struct Router {
 impl fmt::Debug for Router {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Router")
-            .field("machines", &self.machines.keys())
+            .field("machines", &Vec::from_iter(self.machines.keys()))
             .field("retired", &self.retired)
             .field("applied", &self.applied)
             .finish_non_exhaustive()
@@ -89,7 +89,9 @@ impl Router {
         let is_written =
             is_empty && machine.snapshot().is_ok_and(|source| source.write_to(&mut empty).is_ok());
         let mut router = self.with(id, Box::new(machine), is_written.then_some(empty));
-        router.machines.entry(id).and_modify(|routed| routed.is_added = true);
+        if let Some(routed) = router.machines.get_mut(&id) {
+            routed.is_added = true;
+        }
         router
     }
 

@@ -1,14 +1,17 @@
 //! Parallel queries to the machines of a router.
 
-use std::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
+use std::{boxed::Box, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
 use super::routes::{MachineId, routed_reply, split};
-use crate::state_machine::{ParallelReader, QueryError, ReadView};
+use crate::{
+    state_machine::{ParallelReader, QueryError, ReadView},
+    support::SmallMap,
+};
 
 /// The readers of those machines that have one.
-pub(super) struct Readers(BTreeMap<MachineId, Arc<dyn ParallelReader>>);
+pub(super) struct Readers(SmallMap<MachineId, Arc<dyn ParallelReader>>);
 
 impl Readers {
     /// `None` if no machine has a reader.
@@ -51,9 +54,10 @@ impl<'a> View<'a> {
     fn route(&mut self, query: &Bytes) -> Result<(&mut (dyn ReadView + 'a), Bytes), QueryError> {
         let (id, payload) = split(query);
         if self.open.is_none()
-            && let Some((id, reader)) = id.and_then(|id| self.readers.0.get_key_value(&id))
+            && let Some(id) = id
+            && let Some(reader) = self.readers.0.get(&id)
         {
-            self.open = Some((*id, reader.view()?));
+            self.open = Some((id, reader.view()?));
         }
         match &mut self.open {
             Some((open, view)) if Some(*open) == id => Ok((&mut **view, payload)),

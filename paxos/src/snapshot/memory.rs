@@ -1,11 +1,6 @@
 //! An in-memory snapshot store.
 
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{boxed::Box, collections::BTreeSet, sync::Arc, vec::Vec};
 use core::mem;
 use std::{
     io::{self, Cursor},
@@ -23,6 +18,7 @@ use super::{
 };
 use crate::{
     state_machine::SnapshotSource,
+    support::SmallMap,
     types::{GroupId, Slot},
 };
 
@@ -30,20 +26,20 @@ use crate::{
 /// lets the snapshots survive a simulated crash of the node.
 #[derive(Clone, Debug)]
 pub struct MemorySnapshots {
-    groups: Arc<Mutex<BTreeMap<GroupId, Held>>>,
+    groups: Arc<Mutex<SmallMap<GroupId, Held>>>,
     keep: usize,
 }
 
 #[derive(Debug, Default)]
 struct Held {
-    whole: BTreeMap<Slot, Bytes>,
+    whole: SmallMap<Slot, Bytes>,
     /// The snapshots from which a chunk has been read since the last cleanup.
     read: BTreeSet<Slot>,
     partial: Option<Partial>,
     checkpoint: Option<(Slot, Bytes)>,
     aside: Option<(Slot, Bytes)>,
     second_aside: Option<Bytes>,
-    metadata: BTreeMap<Metadata, Vec<u8>>,
+    metadata: SmallMap<Metadata, Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -71,7 +67,7 @@ impl MemorySnapshots {
         self
     }
 
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, Held>> {
+    fn groups(&self) -> MutexGuard<'_, SmallMap<GroupId, Held>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -79,25 +79,36 @@ where
 {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
         let Self { source, check } = *self;
-        let (written, writer) = io::pipe()?;
-        let (reader, copy) = io::pipe()?;
-        scope(|scope| {
-            let writing = on_deep_stack(scope, move || {
-                let mut writer = BufWriter::with_capacity(CHUNK_BYTES, writer);
-                Box::new(source).write_to(&mut writer)?;
-                writer.flush()
-            })?;
-            let checking =
-                on_deep_stack(scope, move || check(&mut BufReader::with_capacity(CHUNK_BYTES, reader)))?;
-            // `tee` closes both pipes when it returns, which unblocks both threads.
-            let stored = tee(written, to, copy);
-            let wrote = joined(writing);
-            let checked = joined(checking);
-            stored?;
-            wrote?;
-            checked.map_err(|error| Unreadable::error(error.kind(), &error))
-        })
+        write_checked(Box::new(source), Box::new(check), to)
     }
+}
+
+type Check<'a> = Box<dyn FnOnce(&mut dyn Read) -> io::Result<()> + Send + 'a>;
+
+fn write_checked(
+    source: Box<dyn SnapshotSource + '_>,
+    check: Check<'_>,
+    to: &mut dyn Write,
+) -> io::Result<()> {
+    let (written, writer) = io::pipe()?;
+    let (reader, copy) = io::pipe()?;
+    scope(|scope| {
+        let write = move || {
+            let mut writer = BufWriter::with_capacity(CHUNK_BYTES, writer);
+            source.write_to(&mut writer)?;
+            writer.flush()
+        };
+        let writing = on_deep_stack(scope, Box::new(write))?;
+        let read = move || check(&mut BufReader::with_capacity(CHUNK_BYTES, reader));
+        let checking = on_deep_stack(scope, Box::new(read))?;
+        // `tee` closes both pipes when it returns, which unblocks both threads.
+        let stored = tee(written, to, copy);
+        let wrote = joined(writing);
+        let checked = joined(checking);
+        stored?;
+        wrote?;
+        checked.map_err(|error| Unreadable::error(error.kind(), &error))
+    })
 }
 
 /// The error of a source that has written all its bytes, but cannot read them back.
@@ -132,15 +143,15 @@ fn tee(mut from: impl Read, to: &mut dyn Write, copy: impl Write) -> io::Result<
 }
 
 /// Runs `job` on a scoped thread with a large stack.
-pub(crate) fn on_deep_stack<'scope, T: Send + 'scope>(
+pub(crate) fn on_deep_stack<'scope>(
     scope: &'scope Scope<'scope, '_>,
-    job: impl FnOnce() -> T + Send + 'scope,
-) -> io::Result<ScopedJoinHandle<'scope, T>> {
+    job: Box<dyn FnOnce() -> io::Result<()> + Send + 'scope>,
+) -> io::Result<ScopedJoinHandle<'scope, io::Result<()>>> {
     Builder::new().name("paxos-snapshot".into()).stack_size(DEEP_STACK_BYTES).spawn_scoped(scope, job)
 }
 
 /// Joins a thread, converting a panic into an error.
-pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
+pub(crate) fn joined(thread: ScopedJoinHandle<'_, io::Result<()>>) -> io::Result<()> {
     let message = |panic: Box<dyn Any + Send>| {
         let text = panic.downcast_ref::<&str>().map(|text| String::from(*text));
         text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()

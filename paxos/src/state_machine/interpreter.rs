@@ -76,7 +76,7 @@ impl Interpreter {
 
     /// Continues from a [`record`](Self::record) of any replica. Other bytes start a new group.
     pub fn resume(&mut self, record: &[u8]) {
-        self.record = ciborium::from_reader(record).unwrap_or_default();
+        self.record = ciborium::from_reader(&mut &*record).unwrap_or_default();
     }
 
     /// Gives the group its first version, unless it has one.
@@ -120,7 +120,7 @@ impl Interpreter {
         let Record { term: current, right_upto, .. } = self.record;
         let confirmed = |term| Record { version: Some(self.version), term, digest, ..Record::default() };
         let decoded =
-            command.payload.strip_prefix(PREFIX).and_then(|bytes| ciborium::from_reader(bytes).ok());
+            command.payload.strip_prefix(PREFIX).and_then(|mut bytes| ciborium::from_reader(&mut bytes).ok());
         self.record = match decoded {
             Some(Command::Switch { after, token, .. }) if after >= current && token == Some(self.token) => {
                 confirmed(command.slot)

@@ -5,7 +5,7 @@ use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, ErrorKind},
     path::{Path, PathBuf},
-    string::String,
+    string::{String, ToString},
     thread,
     time::Duration,
 };
@@ -40,9 +40,19 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
 /// `open` must be safe to repeat, so it must not include a sync.
 pub fn with_descriptors<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut result = open();
-    let Some(error) = result.as_ref().err().filter(|error| is_out_of_descriptors(error)) else {
-        return result;
-    };
+    if let Err(error) = &result
+        && is_out_of_descriptors(error)
+    {
+        wait_for_descriptor(&error.to_string(), &mut || {
+            result = open();
+            matches!(&result, Err(error) if is_out_of_descriptors(error))
+        });
+    }
+    result
+}
+
+#[cold]
+fn wait_for_descriptor(error: &str, still_fails: &mut dyn FnMut() -> bool) {
     #[cfg(feature = "runtime")]
     tracing::error!(
         %error,
@@ -51,13 +61,12 @@ pub fn with_descriptors<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Resul
     );
     #[cfg(not(feature = "runtime"))]
     let _ = error;
-    while result.as_ref().is_err_and(is_out_of_descriptors) {
+    thread::sleep(DESCRIPTOR_RETRY);
+    while still_fails() {
         thread::sleep(DESCRIPTOR_RETRY);
-        result = open();
     }
     #[cfg(feature = "runtime")]
     tracing::info!("a file descriptor is free again; resuming disk access");
-    result
 }
 
 /// An exclusive lock on a file, released on drop.

@@ -11,8 +11,14 @@ pub(crate) mod opaque;
 pub(crate) mod quota;
 #[cfg(feature = "std")]
 pub(crate) mod small_bytes;
+mod small_map;
+mod small_set;
 pub(crate) mod splitmix;
+#[cfg(feature = "runtime")]
+pub mod tasks;
 #[cfg(feature = "runtime")]
 pub(crate) mod text;
 #[cfg(feature = "runtime")]
 pub(crate) mod unwind;
+
+pub use self::{small_map::SmallMap, small_set::SmallSet};

@@ -8,7 +8,7 @@ mod sample;
 
 use std::{
     boxed::Box,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fmt, format, mem,
     string::String,
     sync::{Arc, Mutex},
@@ -25,10 +25,13 @@ use self::{
 };
 use crate::{
     recovery::poison::scope,
-    service::{self, Machine},
+    service::{self, Machine, machine::untyped::Untyped},
     sessions::Answer,
     state_machine::{ApplyCommand, Chosen, Digests, StateMachine},
-    support::unwind::{caught, lock},
+    support::{
+        SmallMap,
+        unwind::{caught, lock},
+    },
     typed,
     types::Slot,
 };
@@ -53,9 +56,9 @@ struct Record {
     log: Vec<ApplyCommand>,
     /// Of the first replica that has applied each command.
     replies: Vec<Bytes>,
-    samples: BTreeMap<Slot, Sample>,
+    samples: SmallMap<Slot, Sample>,
     /// The slot up to which each node is known to equal another one.
-    confirmed: BTreeMap<u64, Slot>,
+    confirmed: SmallMap<u64, Slot>,
     spent: i64,
     mismatch: Option<Mismatch>,
     has_stopped: bool,
@@ -71,6 +74,10 @@ struct Mismatch {
 impl Agreement {
     /// Makes `machine` report its runs and queries.
     pub fn observe<S>(&self, node: u64, machine: &mut Machine<S>) {
+        self.observe_untyped(node, &mut machine.untyped);
+    }
+
+    fn observe_untyped(&self, node: u64, machine: &mut Untyped) {
         let record = self.0.clone();
         machine.observer = Some(Box::new(move |machine, run| {
             let mut record = lock(&record);
@@ -198,7 +205,7 @@ impl Record {
         if let Err(why) = replay.go_through_snapshot() {
             return Some(Mismatch { after: last.previous(), at: last, text: failed(why) });
         }
-        let text = match self.samples.range(last..).next_back() {
+        let text = match self.samples.last_key_value().filter(|(slot, _)| **slot >= last) {
             Some((_, first)) => first.difference(&replay.sample()?),
             None => Replay::new(open, false).ok()?.finish(&self.log)?.difference(&replay.sample()?),
         };
@@ -220,7 +227,8 @@ fn different_replies(one: &Bytes, other: &Bytes) -> Option<[Bytes; 2]> {
     if typed::is_discarded(&one) || typed::is_discarded(&other) {
         return None;
     }
-    let digest = |reply: &[u8]| typed::digest(&ciborium::from_reader::<ciborium::Value, _>(reply).ok()?);
+    let digest =
+        |mut reply: &[u8]| typed::digest(&ciborium::from_reader::<ciborium::Value, _>(&mut reply).ok()?);
     (one != other && digest(&one) != digest(&other)).then_some([one, other])
 }
 

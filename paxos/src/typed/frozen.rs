@@ -20,7 +20,7 @@ use bytes::{Buf as _, Bytes};
 
 use super::{
     TypedStateMachine,
-    codec::{self, MAX_LEVELS},
+    codec::{self, Fault, MAX_LEVELS},
 };
 use crate::{
     snapshot::{Unreadable, joined, on_deep_stack},
@@ -39,7 +39,11 @@ impl Clones {
     pub(super) fn freeze<M: Clone>(&self, state: &M, initial: Option<Box<M>>) -> Frozen<M> {
         let began = Instant::now();
         let state = state.clone();
-        let took = began.elapsed();
+        self.record(began.elapsed());
+        Frozen { state, initial, counted: self.clone() }
+    }
+
+    fn record(&self, took: Duration) {
         if took >= SLOW_CLONE {
             tracing::warn!(
                 millis = took.as_millis() as u64,
@@ -48,7 +52,6 @@ impl Clones {
             );
         }
         self.0.store(took >= SLOW_CLONE, Relaxed);
-        Frozen { state, initial, counted: self.clone() }
     }
 
     /// Whether a deep copy of a large state exists, or its snapshot is being checked.
@@ -109,16 +112,22 @@ impl<M: TypedStateMachine> Contents for Frozen<M> {
 impl<M: TypedStateMachine> SnapshotSource for Frozen<M> {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
         let Self { state, initial, counted: _counted } = *self;
-        let (sender, chunks) = mpsc::channel();
-        scope(|scope| {
-            let writing = on_deep_stack(scope, move || {
-                write_and_check(state, initial, Spool { chunks: VecDeque::new(), sender })
-            })?;
-            // After an error, the closed channel ends the thread.
-            let stored = chunks.into_iter().try_for_each(|chunk| to.write_all(&chunk));
-            stored.and(joined(writing))
-        })
+        write_spooled(to, Box::new(move |spool| write_and_check(state, initial, spool)))
     }
+}
+
+/// Runs `write` on a thread with a deep stack, and stores what it writes.
+fn write_spooled(
+    to: &mut dyn Write,
+    write: Box<dyn FnOnce(Spool) -> io::Result<()> + Send>,
+) -> io::Result<()> {
+    let (sender, chunks) = mpsc::channel();
+    scope(|scope| {
+        let writing = on_deep_stack(scope, Box::new(|| write(Spool { chunks: VecDeque::new(), sender })))?;
+        // After an error, the closed channel ends the thread.
+        let stored = chunks.into_iter().try_for_each(|chunk| to.write_all(&chunk));
+        stored.and(joined(writing))
+    })
 }
 
 /// If `initial` can stand in for it, the clone is dropped before the state is read back.
@@ -133,7 +142,8 @@ fn write_and_check<M: TypedStateMachine>(
     let original = initial.filter(|initial| state.is_same(initial)).map_or(state, |initial| *initial);
 
     let failed = |why: &dyn std::fmt::Display| Unreadable::error(io::ErrorKind::Other, why);
-    let read = caught("it panicked", || codec::read(BufReader::new(spool), MAX_LEVELS));
+    let read = caught("it panicked", || decode(&mut spool));
+    drop(spool);
     let read_back: M = read.map_err(|why| failed(&why))?.map_err(|why| failed(&why))?;
     if (discriminant(&read_back), codec::digest(&read_back, MAX_LEVELS).map_err(|why| failed(&why))?)
         != written
@@ -179,19 +189,34 @@ impl Read for Spool {
 
 /// Decodes a state on a thread with a deep stack, and reads nothing beyond it.
 pub(super) fn read_state<M: TypedStateMachine>(from: &mut dyn Read) -> io::Result<M> {
-    let (reader, writer) = io::pipe()?;
+    let mut state = None;
+    read_piped(from, &mut |from| {
+        state = Some(decode(from)?);
+        Ok(())
+    })?;
+    Ok(state.expect("`read_piped` succeeds only if decoding has"))
+}
+
+/// Takes any source, so that the deserializer of `M` is compiled once.
+fn decode<M: TypedStateMachine>(from: &mut dyn Read) -> Result<M, Fault> {
+    codec::read(BufReader::new(from), MAX_LEVELS)
+}
+
+fn read_piped(
+    from: &mut dyn Read,
+    read: &mut (dyn FnMut(&mut dyn Read) -> io::Result<()> + Send),
+) -> io::Result<()> {
+    let (mut reader, writer) = io::pipe()?;
     scope(|scope| {
-        let reading = on_deep_stack(scope, move || -> io::Result<M> {
-            Ok(codec::read(BufReader::new(reader), MAX_LEVELS)?)
-        })?;
+        let reading = on_deep_stack(scope, Box::new(move || read(&mut reader)))?;
         let mut writer = BufWriter::new(writer);
         let copied = codec::copy(from, &mut writer).and_then(|()| writer.flush());
         // Drop without flushing: bytes are left only if copying failed.
         drop(writer.into_parts());
-        let state = joined(reading);
+        let decoded = joined(reading);
         match copied {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
-            _ => state,
+            _ => decoded,
         }
     })
 }

@@ -2,7 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    fmt, format,
+    fmt::{self, Display},
+    format,
     marker::PhantomData,
     string::{String, ToString},
     time::SystemTime,
@@ -178,23 +179,11 @@ impl<S: Service> Dispatcher<S> {
         Ok(match read_command(payload) {
             Ok(decoded) => {
                 if self.skipped.contains(&command.slot) {
-                    tracing::warn!(
-                        slot = %command.slot, command = %command.id,
-                        "skip_slots does not apply to a command that can be decoded; use Group::skip"
-                    );
+                    warn_of_useless_skip(command);
                 }
                 Outcome::Ok(execute(decoded)?)
             }
-            // No version can decode it, so every replica gives the same reply.
-            Err(why) if !codec::is_value(payload) => Outcome::Err(why.to_string()),
-            Err(why) if self.skipped.contains(&command.slot) => Outcome::Err(why.to_string()),
-            Err(why) => {
-                return Err(MachineError::new(format!(
-                    "slot {slot} holds a command that this version of the service cannot read ({why}): \
-                     start a version that can; if none exists, skip it with the subcommand `skip`, or `Group::skip`",
-                    slot = command.slot
-                )));
-            }
+            Err(why) => Outcome::Err(undecodable(&self.skipped, command, payload, &why)?),
         })
     }
 
@@ -211,6 +200,33 @@ impl<S: Service> Dispatcher<S> {
         };
         Ok(answer.encode())
     }
+}
+
+#[cold]
+fn warn_of_useless_skip(command: &ApplyCommand) {
+    tracing::warn!(
+        slot = %command.slot, command = %command.id,
+        "skip_slots does not apply to a command that can be decoded; use Group::skip"
+    );
+}
+
+/// The error with which a command that cannot be decoded is answered, unless it halts the replica.
+#[cold]
+fn undecodable(
+    skipped: &BTreeSet<Slot>,
+    command: &ApplyCommand,
+    payload: &[u8],
+    why: &dyn Display,
+) -> Result<String, MachineError> {
+    // If no version can decode it, every replica gives the same reply.
+    if !codec::is_value(payload) || skipped.contains(&command.slot) {
+        return Ok(why.to_string());
+    }
+    Err(MachineError::new(format!(
+        "slot {slot} holds a command that this version of the service cannot read ({why}): \
+         start a version that can; if none exists, skip it with the subcommand `skip`, or `Group::skip`",
+        slot = command.slot
+    )))
 }
 
 /// [`Dispatcher::apply`] for a call, whose reply it pushes.

@@ -4,7 +4,7 @@ mod address;
 mod change;
 mod identity;
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,10 @@ pub use self::{
     change::{Change, ChangeRejection, MAX_ADDRESS_BYTES},
     identity::GroupIdentity,
 };
-use crate::types::{Ballot, Entry, EntryKind, NodeId, Slot, StorageId};
+use crate::{
+    support::SmallMap,
+    types::{Ballot, Entry, EntryKind, NodeId, Slot, StorageId},
+};
 
 /// The maximum number of members in a group.
 pub const MAX_MEMBERS: usize = 64;
@@ -95,7 +98,7 @@ pub struct Membership {
 impl Membership {
     /// Creates an initial membership (version 1), sorted by node id. If an id is repeated, the last one wins.
     pub fn new(members: impl IntoIterator<Item = Member>) -> Self {
-        let by_node: BTreeMap<NodeId, Member> =
+        let by_node: SmallMap<NodeId, Member> =
             members.into_iter().map(|member| (member.node, member)).collect();
         Self { version: 1, members: by_node.into_values().collect(), removed: Vec::new(), left: Vec::new() }
     }

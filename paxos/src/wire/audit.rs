@@ -252,7 +252,7 @@ impl Field for Audit {
         from.message = "Audit";
         let (kind, group) = <(u8, GroupId)>::take(from)?;
         if kind == EXTENSION_KIND {
-            let Ok(extension) = ciborium::from_reader(&Bytes::take(from)?[..]) else {
+            let Ok(extension) = ciborium::from_reader(&mut &Bytes::take(from)?[..]) else {
                 return from.refuse("unknown audit extension");
             };
             return Some(Self(group, AuditMessage::Extension(extension)));
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_without_the_fields_that_the_last_release_has_added_is_read_and_recognized() {
+    fn a_report_without_the_fields_that_0_2_6_has_added_is_read_and_recognized() {
         #[derive(Serialize)]
         struct OldReport {
             digest: u64,

@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_of_a_read_is_sent_and_received_as_in_the_last_release() {
+    fn the_cause_of_a_read_is_sent_and_received_as_in_0_2_6() {
         use UnavailableCause as Cause;
         let causes = [
             (Cause::Overloaded, "overloaded"),
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deferral_differs_from_overload_for_the_last_release_too() {
+    fn a_deferral_differs_from_overload_for_0_2_6_too() {
         assert_eq!(send(ProposeError::Deferred), released(overloaded(4), Some("deferred")));
         let overload = ProposeError::Overloaded { retry_after: Duration::from_millis(5) };
         for (response, error) in [

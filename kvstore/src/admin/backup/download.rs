@@ -1,7 +1,8 @@
 //! Downloads a backup of a running cluster.
 
-use std::{collections::BTreeSet, io::Write, time::Duration};
+use std::{io::Write, time::Duration};
 
+use paxos::internal::SmallSet;
 use paxos_server::{
     Exit, Failure,
     internal::{rescuers, with_progress},
@@ -78,7 +79,7 @@ async fn begin_last_resort(endpoints: &[String], timeout: Duration) -> Option<(H
     let members = reports.iter().flat_map(|(_, report)| &report.groups).flat_map(|group| &group.members);
     let others = members
         .filter(|it| it.alive == Some(true) && reports.iter().all(|(_, report)| report.node_id != it.id));
-    let others: BTreeSet<_> =
+    let others: SmallSet<_> =
         others.filter_map(|member| Some(with_host(known, member.resp.as_ref()?))).collect();
     let attempts = others.iter().map(|it| (it, "BEGIN")).chain(rescuers.iter().map(|it| (it, "RESCUE")));
     for (endpoint, how) in attempts.collect::<Vec<_>>() {

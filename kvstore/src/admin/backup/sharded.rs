@@ -3,16 +3,16 @@
 //! All nodes begin before any data is read, so the backup contains every write that was acknowledged before that.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::VecDeque,
     io::{self, Read, Write},
     time::Duration,
 };
 
 use bytes::{Buf as _, Bytes};
+use paxos::internal::{SmallMap, SmallSet, tasks::spawn_blocking};
 use paxos_server::{Exit, Failure, admin::PlacementReport, internal::with_progress};
 use tokio::{
     sync::mpsc,
-    task::spawn_blocking,
     time::{Instant, sleep},
 };
 
@@ -75,7 +75,7 @@ pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Re
 
 /// Returns the number of groups, and the backups that have begun, starting with that of the first group.
 async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Client)>)> {
-    let mut failed = BTreeSet::new();
+    let mut failed = SmallSet::new();
     let mut why = String::new();
     'attempts: for attempt in 0..ATTEMPTS {
         sleep(RETRY_DELAY * attempt as u32).await;
@@ -112,11 +112,11 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
 
 /// Each node with its groups. That of the first group is in front, and is usually the `seed`. Nodes that have
 /// `failed` are a last resort.
-fn assign(placement: &PlacementReport, seed: u64, failed: &BTreeSet<u64>) -> Vec<(u64, Vec<u32>)> {
+fn assign(placement: &PlacementReport, seed: u64, failed: &SmallSet<u64>) -> Vec<(u64, Vec<u32>)> {
     let is_down = |node: u64| placement.nodes.iter().any(|it| it.id == node && it.alive == Some(false));
     let nodes = [seed].into_iter().chain(placement.nodes.iter().map(|node| node.id));
     let first = nodes.min_by_key(|node| (is_down(*node), failed.contains(node))).unwrap_or(seed);
-    let mut assigned = BTreeMap::from([(first, vec![0])]);
+    let mut assigned = SmallMap::from([(first, vec![0])]);
     for group in &placement.groups {
         let load = |node: &u64| assigned.get(node).map_or(0, Vec::len);
         let best =

@@ -1,8 +1,7 @@
 //! The servers under load, and the keys that each of them receives.
 
-use std::collections::BTreeMap;
-
 use kvstore_engine::{HASH_SLOTS, hash_slot};
+use paxos::internal::SmallMap;
 
 use crate::resp::Value;
 
@@ -43,7 +42,7 @@ impl Target {
         let Value::Array(ranges) = reply else {
             return Err(unreadable());
         };
-        let mut masters: BTreeMap<String, Vec<bool>> = BTreeMap::new();
+        let mut masters: SmallMap<String, Vec<bool>> = SmallMap::new();
         for range in ranges {
             let (first, last, address) = read(range).ok_or_else(unreadable)?;
             let slots = masters.entry(address).or_insert_with(|| vec![false; HASH_SLOTS.into()]);

@@ -1,6 +1,6 @@
 //! What an import stored, and what it did not.
 
-use std::collections::BTreeMap;
+use paxos::internal::SmallMap;
 
 use crate::{
     admin::backup::keys,
@@ -29,7 +29,7 @@ pub(super) struct Report {
 
 /// Counts items by description, with a few of their keys as examples.
 #[derive(Debug, Default)]
-pub(super) struct Tally(BTreeMap<String, (u64, Vec<String>)>);
+pub(super) struct Tally(SmallMap<String, (u64, Vec<String>)>);
 
 impl Tally {
     /// `key` is empty if the item has none.

@@ -9,8 +9,9 @@ use std::{collections::BTreeSet, mem, time::Duration};
 use anyhow::{Context, Result, anyhow};
 use bytes::BytesMut;
 use kvstore_engine::{DATABASES, Replay};
+use paxos::internal::tasks::spawn_blocking;
 use paxos_server::internal::ClientOptions;
-use tokio::{sync::mpsc, task::spawn_blocking};
+use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{

@@ -7,9 +7,8 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use futures_util::future::join_all;
 use kvstore_engine::eviction::UsageTracker;
-use paxos::NodeId;
+use paxos::{NodeId, internal::tasks::join_all};
 use tokio::time::{Instant, sleep};
 
 use super::memory::Memory;

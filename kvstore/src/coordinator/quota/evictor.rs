@@ -8,19 +8,15 @@
 //!
 //! The margin is 1.6% of the limit, but at most 32 MiB. A key that is written after it was sampled is kept.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
 use kvstore_engine::{
     Machine, Reply,
     codec::Header,
     eviction::{Candidate, EvictionPolicy, GroupMemory, Sweep},
     op,
 };
+use paxos::internal::{SmallMap, tasks::join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::memory::{Memory, is_evictor};
@@ -51,7 +47,7 @@ pub(super) async fn run(memory: &Memory, cluster: &Cluster) {
     let mut evictor = Evictor {
         sweeps: vec![Sweep::default(); cluster.replicas.groups()],
         distribution: Distribution::default(),
-        sizes: BTreeMap::new(),
+        sizes: SmallMap::new(),
     };
     loop {
         let can_evict = memory.can_evict() && cluster.version.active() >= op::EVICT.since;
@@ -94,7 +90,7 @@ struct Evictor {
     sweeps: Vec<Sweep>,
     distribution: Distribution,
     /// In a sharded cluster, the recent sizes of each group that this node leads. They decrease from the oldest on.
-    sizes: BTreeMap<usize, VecDeque<(Instant, u64)>>,
+    sizes: SmallMap<usize, VecDeque<(Instant, u64)>>,
 }
 
 impl Evictor {

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use kvstore_engine::{codec::Header, op};
+use paxos::internal::tasks::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::memory::Memory;

@@ -1,10 +1,10 @@
 //! `CLUSTER` and its companions, for clients that send each command to the leader of its slot.
 
-use std::{collections::BTreeSet, fmt::Write as _};
+use std::fmt::Write as _;
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Cursor, Flags, HASH_SLOTS, hash_slot};
-use paxos::NodeId;
+use paxos::{NodeId, internal::SmallSet};
 
 use super::reply::{list, number_field, texts};
 use crate::{
@@ -215,7 +215,7 @@ fn shards(topology: &Topology, reply: &mut BytesMut) {
         for slot in topology.ranges_of(master).flat_map(|range| [range.first, range.last]) {
             write::integer(reply, slot.into());
         }
-        let replicas: BTreeSet<&NodeId> =
+        let replicas: SmallSet<&NodeId> =
             topology.ranges_of(master).flat_map(|range| &range.replicas).collect();
         texts(reply, &["nodes"]);
         write::array(reply, 1 + replicas.len());
@@ -235,6 +235,8 @@ fn shards(topology: &Topology, reply: &mut BytesMut) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use kvstore_engine::NodeAddresses;
 
     use super::*;

@@ -2,9 +2,8 @@
 //! libraries.
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use kvstore_engine::{Flags, op};
-use paxos::node::Read;
+use paxos::{internal::tasks::join_all, node::Read};
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -1,15 +1,15 @@
 //! `KV.IMPORT`, the target's side of `kvstore import`. Every subcommand is idempotent.
 
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use kvstore_engine::{
     CommandError::Syntax,
     Cursor, Flags, HASH_SLOTS, Keys, Machine, Operation, Reply, catch_disk_errors,
     codec::{self, Header},
     database_index, op,
 };
+use paxos::internal::tasks::{join_all, spawn_blocking};
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use super::keyspace::cursor_of;
 use crate::{

@@ -1,14 +1,13 @@
 //! `INFO`.
 
 use std::{
-    collections::BTreeMap,
     fmt::{Display, Write as _},
     sync::LazyLock,
     time::UNIX_EPOCH,
 };
 
-use futures_util::future::join_all;
 use kvstore_engine::Machine;
+use paxos::internal::{SmallMap, tasks::join_all};
 use paxos_server::internal::{cpu_seconds, resident_bytes};
 
 use crate::{
@@ -353,7 +352,7 @@ async fn keyspace(out: &mut Fields, cluster: &Cluster, session: &Session) {
     let groups = cluster.visible_groups(session.endpoints.listener).into_iter();
     let counts =
         join_all(groups.filter_map(|group| Some(cluster.replicas.get(group)?.inspect(LOCAL, count)))).await;
-    let mut sums: BTreeMap<u8, (u64, u64, u128)> = BTreeMap::new();
+    let mut sums: SmallMap<u8, (u64, u64, u128)> = SmallMap::new();
     for (number, keys, expiring, average_ttl) in counts.into_iter().flatten().flatten() {
         let sum = sums.entry(number).or_default();
         *sum = (sum.0 + keys, sum.1 + expiring, sum.2 + u128::from(average_ttl) * u128::from(expiring));

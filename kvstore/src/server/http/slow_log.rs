@@ -5,7 +5,6 @@
 
 use std::{
     cmp::Reverse,
-    collections::BTreeSet,
     fmt::Write as _,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -18,8 +17,10 @@ use axum::{
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use futures_util::future::join_all;
-use paxos::NodeId;
+use paxos::{
+    NodeId,
+    internal::{SmallSet, tasks::join_all},
+};
 use paxos_server::internal::basic_login;
 use serde::Serialize;
 use serde_json::json;
@@ -67,7 +68,7 @@ pub(super) async fn slow_log(
 
     // Always pass a login: without one, the client would use this node's own.
     let login = Login { user, secret: Secret(password) };
-    let mut others = BTreeSet::new();
+    let mut others = SmallSet::new();
     for replica in server.cluster.replicas.local() {
         others.extend(replica.members());
     }

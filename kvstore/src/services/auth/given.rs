@@ -44,7 +44,7 @@ impl Record {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (json, hash) = str::from_utf8(bytes).ok()?.split_once('\n')?;
-        serde_json::from_str(json).ok().filter(|_| hash.trim_end() == hexadecimal_hash(json))
+        serde_json::from_slice(json.as_bytes()).ok().filter(|_| hash.trim_end() == hexadecimal_hash(json))
     }
 }
 

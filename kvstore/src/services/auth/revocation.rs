@@ -5,7 +5,6 @@
 //! takes the newest users of a [quorum](Quorums) of nodes instead, so that the other groups keep serving.
 
 use std::{
-    collections::BTreeSet,
     sync::{Mutex, PoisonError},
     time::Duration,
 };
@@ -13,7 +12,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, future::try_join_all, stream::FuturesUnordered};
 use kvstore_engine::{ClusterVersion, Reply};
-use paxos::{Member, NodeId, Slot, StateMachine as _};
+use paxos::{Member, NodeId, Slot, StateMachine as _, internal::SmallSet};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
@@ -35,7 +34,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The nodes with data whose [`Quorums`] count.
 struct Electorate {
-    nodes: BTreeSet<NodeId>,
+    nodes: SmallSet<NodeId>,
     quorums: Quorums,
 }
 
@@ -43,7 +42,7 @@ impl Electorate {
     /// The voters of the first group. In a sharded cluster, its learners vote in other groups, so they count too.
     fn of(cluster: &Cluster) -> Option<Self> {
         let membership = cluster.replicas.first()?.membership().borrow().clone();
-        let voters: BTreeSet<_> = membership.voters().collect();
+        let voters: SmallSet<_> = membership.voters().collect();
         let counts = |member: &&Member| cluster.sharding.is_on() || voters.contains(&member.node);
         let (witnesses, with_data): (Vec<&Member>, Vec<_>) =
             membership.members.iter().filter(counts).partition(|member| member.is_witness());
@@ -198,7 +197,7 @@ pub(super) async fn enforce<F: Future<Output = u64>>(
         }
         node
     };
-    let members: BTreeSet<_> =
+    let members: SmallSet<_> =
         cluster.replicas.local().iter().flat_map(|replica| replica.members()).collect();
     let mut loading: FuturesUnordered<_> = members.into_iter().map(load).collect();
     // Before cluster version 4, some nodes answer no calls.

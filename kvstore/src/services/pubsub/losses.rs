@@ -3,13 +3,9 @@
 //! The messages of one node arrive in order, so at each [`Checkpoint`] this node must have received as many
 //! as the sender has published.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-    time::Duration,
-};
+use std::{collections::BTreeSet, mem, time::Duration};
 
-use paxos::{Incarnation, NodeId};
+use paxos::{Incarnation, NodeId, internal::SmallMap};
 
 use super::broadcast::{BUCKETS, Checkpoint, Counts, bucket};
 
@@ -23,7 +19,7 @@ pub(super) struct Loss {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Losses(BTreeMap<NodeId, Sender>);
+pub(super) struct Losses(SmallMap<NodeId, Sender>);
 
 #[derive(Debug, Default)]
 struct Sender {
@@ -70,7 +66,7 @@ impl Losses {
 
     /// Takes the incarnation of each live peer. A sender that has failed in the middle of publishing may have
     /// had more messages for the same channels.
-    pub(super) fn record_peers(&mut self, live: &BTreeMap<NodeId, Option<Incarnation>>) -> Loss {
+    pub(super) fn record_peers(&mut self, live: &SmallMap<NodeId, Option<Incarnation>>) -> Loss {
         let mut loss = Loss::default();
         for (node, sender) in self.0.iter_mut().filter(|(_, sender)| sender.incarnation.is_some()) {
             let has_restarted = live.get(node).is_some_and(|current| *current > sender.incarnation);
@@ -137,7 +133,7 @@ mod tests {
         checkpoint(&mut losses, "ab", None);
         losses.record_message(PEER, b"a");
         assert_eq!(losses.record_peers(&[(PEER, Some(Incarnation(1)))].into()), Loss::default());
-        assert_eq!(losses.record_peers(&BTreeMap::new()).buckets, [bucket(b"a")].into());
+        assert_eq!(losses.record_peers(&SmallMap::new()).buckets, [bucket(b"a")].into());
         assert_eq!(losses.record_peers(&[(PEER, Some(Incarnation(2)))].into()), Loss::default());
     }
 }

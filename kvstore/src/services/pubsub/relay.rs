@@ -5,13 +5,13 @@
 //! learns of that, and of messages lost with a connection, from the next [`Checkpoint`].
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use bytes::Bytes;
-use paxos::{Node, NodeId};
+use paxos::{Node, NodeId, internal::SmallMap};
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
@@ -39,7 +39,7 @@ pub(super) struct Relay {
 
 #[derive(Debug, Default)]
 struct State {
-    links: BTreeMap<NodeId, Link>,
+    links: SmallMap<NodeId, Link>,
     published: Counts,
     checkpoints_due: u8,
     /// `None` until the first message.

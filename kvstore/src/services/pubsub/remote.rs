@@ -1,12 +1,12 @@
 //! The number of subscribers that the other nodes have for each channel and pattern.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
 use bytes::Bytes;
-use paxos::NodeId;
+use paxos::{NodeId, internal::SmallMap};
 
 use super::pattern::matches;
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 type Counts = [HashMap<Bytes, u64>; 3];
 
 #[derive(Debug, Default)]
-pub(crate) struct RemoteSubscribers(RwLock<BTreeMap<NodeId, Counts>>);
+pub(crate) struct RemoteSubscribers(RwLock<SmallMap<NodeId, Counts>>);
 
 impl RemoteSubscribers {
     /// Applies an update from a node: `reset|change (kind name count)*`. Returns false for a `change` if
@@ -71,11 +71,11 @@ impl RemoteSubscribers {
         self.read().values().flat_map(|counts| counts[kind as usize].keys()).cloned().collect()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Counts>> {
+    fn read(&self) -> RwLockReadGuard<'_, SmallMap<NodeId, Counts>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<NodeId, Counts>> {
+    fn write(&self) -> RwLockWriteGuard<'_, SmallMap<NodeId, Counts>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

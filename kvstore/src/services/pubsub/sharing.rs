@@ -4,7 +4,7 @@
 //! since its previous request. After any failure, a new feed starts with a reset and sends all counts again.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     mem,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use kvstore_engine::Reply;
-use paxos::NodeId;
+use paxos::{NodeId, internal::SmallMap};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep, timeout},
@@ -45,7 +45,7 @@ pub(crate) struct Sharing {
 struct State {
     /// The number of changes to this node's subscriptions so far.
     version: u64,
-    feeds: BTreeMap<NodeId, Feed>,
+    feeds: SmallMap<NodeId, Feed>,
 }
 
 #[derive(Debug, Default)]

@@ -12,9 +12,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use kvstore_engine::Reply;
-use paxos::{Incarnation, NodeId};
+use paxos::{
+    Incarnation, NodeId,
+    internal::{SmallMap, tasks::join_all},
+};
 use tokio::{sync::Notify, time::sleep};
 
 use super::message::Invalidation;
@@ -158,8 +161,8 @@ impl Redirects {
     }
 
     /// Takes the backlogs of the targets on all nodes except the `busy` ones.
-    fn take_pending(&self, busy: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Backlogs> {
-        let mut by_node = BTreeMap::<_, Backlogs>::new();
+    fn take_pending(&self, busy: &BTreeSet<NodeId>) -> SmallMap<NodeId, Backlogs> {
+        let mut by_node = SmallMap::<_, Backlogs>::new();
         self.lock().targets.retain(|id, target| {
             if let Some(pending) = target.pending.take_if(|_| !busy.contains(&target.node)) {
                 target.pending_bytes = 0;

@@ -49,7 +49,8 @@ impl Introduction {
     }
 
     pub(crate) fn decode(text: &str) -> Result<Self, PeerError> {
-        let introduction: Self = serde_json::from_str(text).map_err(|_| PeerError::Incompatible)?;
+        let introduction: Self =
+            serde_json::from_slice(text.as_bytes()).map_err(|_| PeerError::Incompatible)?;
         GroupCountError::check(introduction.groups)?;
         Ok(introduction)
     }

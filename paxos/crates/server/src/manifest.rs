@@ -87,8 +87,8 @@ impl Manifest {
             }
             Err(error) => return Err(StartError::DirectoryIo("read", directory.into(), error)),
         };
-        let manifest: Self =
-            serde_json::from_str(&text).map_err(|error| StartError::Manifest(file, error.to_string()))?;
+        let manifest: Self = serde_json::from_slice(text.as_bytes())
+            .map_err(|error| StartError::Manifest(file, error.to_string()))?;
         if manifest.format != FORMAT && !manifest.is_sharded() {
             return Err(StartError::Mismatch(directory.into(), Mismatch::Format(manifest.format)));
         }
@@ -102,8 +102,9 @@ impl Manifest {
         let is_manifest = |path: &PathBuf| {
             path.extension().is_some_and(|extension| extension == "json")
                 && path.metadata().is_ok_and(|file| file.is_file() && file.len() < MAX_BYTES)
-                && state_file::read(path)
-                    .is_ok_and(|text| text.is_some_and(|it| serde_json::from_str::<Self>(&it).is_ok()))
+                && state_file::read(path).is_ok_and(|text| {
+                    text.is_some_and(|it| serde_json::from_slice::<Self>(it.as_bytes()).is_ok())
+                })
         };
         let path = directory.read_dir().ok()?.flatten().map(|entry| entry.path()).find(is_manifest)?;
         Some(path.file_stem()?.to_string_lossy().into_owned())

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::OptionFuture;
+use futures_util::{FutureExt as _, future::OptionFuture};
 use paxos::{
     ClusterId, GroupId, Read,
     service::{Change, Cursor, Endpoint, Error, Feed, FeedError, Handle, Position, UnavailableCause},
@@ -74,16 +74,19 @@ impl<S: Service> Shards<S> {
         for (index, handle) in self.0.iter().enumerate() {
             let mut feed = Feed::new(handle, after(index));
             let sender = sender.clone();
-            tasks.spawn(async move {
-                loop {
-                    let change = feed.next().await;
-                    let has_failed = !matches!(change, Ok(_) | Err(FeedError::Undecodable(_)));
-                    let _ = sender.send((index, change)).await;
-                    if has_failed {
-                        sleep(RETRY_DELAY).await;
+            tasks.spawn(
+                async move {
+                    loop {
+                        let change = feed.next().await;
+                        let has_failed = !matches!(change, Ok(_) | Err(FeedError::Undecodable(_)));
+                        let _ = sender.send((index, change)).await;
+                        if has_failed {
+                            sleep(RETRY_DELAY).await;
+                        }
                     }
                 }
-            });
+                .boxed(),
+            );
         }
         ShardFeed { changes, tasks }
     }

@@ -1,13 +1,11 @@
 //! What a node can know about its own clocks and those of its peers.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::{
     peers::{Beat, Peers},
+    support::{SmallMap, SmallSet},
     types::{NodeId, Time},
     wire::time::Report,
 };
@@ -124,7 +122,7 @@ pub(crate) struct Surroundings<'a> {
     pub(crate) own: NodeId,
     pub(crate) peers: &'a Peers,
     /// The voters of each of its groups.
-    pub(crate) groups: &'a BTreeSet<Vec<NodeId>>,
+    pub(crate) groups: &'a SmallSet<Vec<NodeId>>,
     /// How long the system has been asleep since the last heartbeat, if it knows. The monotonic clock omits that.
     pub(crate) suspended: Micros,
 }
@@ -133,7 +131,7 @@ pub(crate) struct Surroundings<'a> {
 pub(super) struct Sample {
     pub(super) reading: Reading,
     /// The peers that are not known to be down, with their wall clocks once a round trip has completed.
-    pub(super) peers: BTreeMap<NodeId, Option<Interval>>,
+    pub(super) peers: SmallMap<NodeId, Option<Interval>>,
     /// Of the running voters, if they are a majority of some group.
     pub(super) medians: Option<[Interval; 2]>,
     /// Whether they are a majority of all groups' voters together.
@@ -160,7 +158,7 @@ impl Sample {
         };
         let is_majority =
             |voters: &Vec<NodeId>| 2 * voters.iter().filter_map(clock_of).count() > voters.len();
-        let voters = Vec::from_iter(groups.iter().flatten().copied().collect::<BTreeSet<_>>());
+        let voters = Vec::from_iter(groups.iter().flatten().copied().collect::<SmallSet<_>>());
         let health = peers.health(now);
         let is_down = |node: &NodeId| health.get(node).is_some_and(|peer| peer.alive == Some(false));
         let running = health.keys().chain(&voters).filter(|node| **node != own && !is_down(node));

@@ -4,7 +4,7 @@
 //! 2. The time is the median of the nodes' times. Interrupted nodes count only if all are, and then most were out.
 //! 3. It steps to a later time in the log, or to a later date that has persisted. A service does not wait for that.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     planted::{self, Bug},
+    support::SmallMap,
     types::NodeId,
     wire::time::Report,
 };
@@ -31,7 +32,7 @@ pub(crate) struct Clock {
     anchor: Option<Anchor>,
     /// Set until the peers have verified the time.
     interruption: Option<Interruption>,
-    reports: BTreeMap<NodeId, Received>,
+    reports: SmallMap<NodeId, Received>,
     /// The latest time that a log is known to contain.
     logged: Micros,
     gap: Gap,
@@ -82,7 +83,7 @@ impl Clock {
             max_interval: TOLERANCE.max(2 * micros(heartbeat_interval)),
             anchor: None,
             interruption: Some(Interruption::default()),
-            reports: BTreeMap::new(),
+            reports: SmallMap::new(),
             logged: 0,
             gap: Gap::default(),
             leads: Leads::default(),

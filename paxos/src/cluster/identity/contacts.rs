@@ -1,12 +1,13 @@
 //! Which disks are this node's peers, and which are strangers.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::stranger::{Sighting, Stranger, insert_bounded};
 use crate::{
     core::Config,
     peers::{Beat, Echo, micros},
+    support::SmallMap,
     types::{GroupId, Incarnation, Membership, NodeId, StorageId, Time},
 };
 
@@ -24,8 +25,8 @@ pub(crate) struct Contacts {
     /// Without storage ids in the memberships, every sender counts as a peer.
     is_on: bool,
     incarnation: Incarnation,
-    reached: BTreeMap<NodeId, StorageId>,
-    strangers: BTreeMap<NodeId, Seen>,
+    reached: SmallMap<NodeId, StorageId>,
+    strangers: SmallMap<NodeId, Seen>,
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +69,7 @@ pub(crate) struct Heard {
 
 impl Contacts {
     pub(crate) const fn new(config: &Config, incarnation: Incarnation) -> Self {
-        Self { is_on: config.pin_storages, incarnation, reached: BTreeMap::new(), strangers: BTreeMap::new() }
+        Self { is_on: config.pin_storages, incarnation, reached: SmallMap::new(), strangers: SmallMap::new() }
     }
 
     /// Handles an incoming beat. For `is_listed`, see [`is_peer`](Self::is_peer).

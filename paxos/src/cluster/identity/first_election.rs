@@ -17,7 +17,7 @@
 //! With several initial voters, a former peer only prevents the first election, because empty replicas obey only the
 //! initial members. After that election it halts nothing, because a forgotten node must not stop a healthy cluster.
 
-use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
+use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
@@ -26,6 +26,7 @@ use core::{
 use crate::{
     core::{Message, Replica},
     planted::{self, Bug},
+    support::SmallSet,
     types::{Identity, Member, Membership, NodeId, Slot, Time},
 };
 
@@ -80,7 +81,7 @@ pub(crate) struct FirstElection {
     /// The first former peer that has made contact, and its address.
     former_peer: Option<(NodeId, String)>,
     /// The initial members that have reported to this new replica whether the group exists.
-    answered: BTreeSet<NodeId>,
+    answered: SmallSet<NodeId>,
     /// An initial member has reported that it has accepted entries, and knows none to be chosen.
     has_peer_accepted: bool,
     /// When a first election was first held up by a missing answer.
@@ -115,7 +116,7 @@ impl FirstElection {
             is_sole,
             has_extended_grace: false,
             former_peer: None,
-            answered: BTreeSet::new(),
+            answered: SmallSet::new(),
             has_peer_accepted: false,
             waits_since: None,
         }

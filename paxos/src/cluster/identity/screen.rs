@@ -8,8 +8,6 @@
 //! membership with the same identity. Leaders send theirs to every silent peer, and candidates with every
 //! pre-vote, so a dropped message causes the presentation.
 
-use alloc::collections::BTreeMap;
-
 use super::{
     first_election::{Claim, FirstElection},
     stranger::{Sighting, insert_bounded},
@@ -17,6 +15,7 @@ use super::{
 use crate::{
     core::{Message, Replica},
     planted::{self, Bug},
+    support::SmallMap,
     types::{ChosenMembership, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
 };
 
@@ -27,9 +26,9 @@ pub(crate) struct Screen {
     /// The identity that a peer has presented while the replica's log had none.
     adopted: Option<GroupIdentity>,
     /// The disks that have presented a membership, or were listed in a newer one of this group.
-    presented: BTreeMap<NodeId, (StorageId, Origin)>,
+    presented: SmallMap<NodeId, (StorageId, Origin)>,
     /// See [`Contacts`](super::Contacts).
-    reached: BTreeMap<NodeId, StorageId>,
+    reached: SmallMap<NodeId, StorageId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +52,7 @@ pub(crate) enum Verdict {
 
 impl Screen {
     pub(crate) const fn new(first_election: FirstElection) -> Self {
-        Self { first_election, adopted: None, presented: BTreeMap::new(), reached: BTreeMap::new() }
+        Self { first_election, adopted: None, presented: SmallMap::new(), reached: SmallMap::new() }
     }
 
     /// The replica's membership as a message. From a new replica it asks whether the group exists: every

@@ -1,14 +1,16 @@
 //! Nodes whose messages are ignored, and how they are reported.
 
-use alloc::collections::BTreeMap;
 use core::fmt;
 
-use crate::types::{GroupId, GroupIdentity, Membership, NodeId, StorageId};
+use crate::{
+    support::SmallMap,
+    types::{GroupId, GroupIdentity, Membership, NodeId, StorageId},
+};
 
 /// The most nodes that a table of peers holds. Node ids come from the network, so every table needs a bound.
 const MAX_PEERS: usize = 256;
 
-pub(super) fn insert_bounded<T>(table: &mut BTreeMap<NodeId, T>, node: NodeId, value: T) {
+pub(super) fn insert_bounded<T>(table: &mut SmallMap<NodeId, T>, node: NodeId, value: T) {
     if table.len() >= MAX_PEERS && !table.contains_key(&node) {
         table.pop_first();
     }

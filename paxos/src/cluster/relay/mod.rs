@@ -30,11 +30,12 @@
 #[cfg(test)]
 mod tests;
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::{mem, time::Duration};
 
 use crate::{
     peers::Link,
+    support::SmallMap,
     types::{Identity, NodeId, Time},
     wire::{
         Frame, Frames, Outgoing, WireError,
@@ -73,15 +74,15 @@ pub(crate) struct Relays {
     own: Identity,
     max_silence: Duration,
     /// The nodes whose addresses this node knows, including itself.
-    endpoints: BTreeMap<NodeId, Endpoint>,
+    endpoints: SmallMap<NodeId, Endpoint>,
     /// As of the last tick.
-    links: BTreeMap<NodeId, Link>,
+    links: SmallMap<NodeId, Link>,
     /// Since when each link has not worked in both directions.
-    broken_since: BTreeMap<NodeId, Time>,
+    broken_since: SmallMap<NodeId, Time>,
     /// The relay through which each peer's probes arrive, and when the last one did.
-    probed: BTreeMap<NodeId, (NodeId, Time)>,
+    probed: SmallMap<NodeId, (NodeId, Time)>,
     /// The relay in use for each peer. Changes only in a tick.
-    routes: BTreeMap<NodeId, NodeId>,
+    routes: SmallMap<NodeId, NodeId>,
 }
 
 impl Relays {
@@ -90,11 +91,11 @@ impl Relays {
         Self {
             own,
             max_silence,
-            endpoints: BTreeMap::new(),
-            links: BTreeMap::new(),
-            broken_since: BTreeMap::new(),
-            probed: BTreeMap::new(),
-            routes: BTreeMap::new(),
+            endpoints: SmallMap::new(),
+            links: SmallMap::new(),
+            broken_since: SmallMap::new(),
+            probed: SmallMap::new(),
+            routes: SmallMap::new(),
         }
     }
 
@@ -104,14 +105,14 @@ impl Relays {
     }
 
     /// The relay in use for each peer that has one.
-    pub(crate) const fn routes(&self) -> &BTreeMap<NodeId, NodeId> {
+    pub(crate) const fn routes(&self) -> &SmallMap<NodeId, NodeId> {
         &self.routes
     }
 
     /// Updates the routes, and returns the probes to send. Call this after each tick of the failure detector.
     pub(crate) fn tick(
         &mut self,
-        links: BTreeMap<NodeId, Link>,
+        links: SmallMap<NodeId, Link>,
         now: Time,
     ) -> (Vec<(NodeId, Outgoing)>, Vec<Change>) {
         let links_before = mem::replace(&mut self.links, links);
@@ -185,6 +186,6 @@ impl Relays {
     }
 }
 
-fn works(links: &BTreeMap<NodeId, Link>, peer: NodeId) -> bool {
+fn works(links: &SmallMap<NodeId, Link>, peer: NodeId) -> bool {
     links.get(&peer) == Some(&Link::TwoWay)
 }

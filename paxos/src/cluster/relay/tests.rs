@@ -32,7 +32,7 @@ fn endpoint(node: u64) -> Endpoint {
 
 /// Nodes 1 to 4.
 struct Network {
-    nodes: BTreeMap<u64, Relays>,
+    nodes: SmallMap<u64, Relays>,
     cuts: Vec<[u64; 2]>,
     now: Time,
 }

@@ -6,10 +6,11 @@
 //! database's slot. The database is declared foreign once so many voters' logs end below that slot that the
 //! remaining voters cannot form a quorum.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 use crate::{
     core::{Base, Replica},
+    support::SmallMap,
     types::{Member, NodeId, Slot, StorageId, Time},
 };
 
@@ -22,7 +23,7 @@ pub(crate) struct Distrust {
     /// The database's slot.
     pub(super) slot: Slot,
     /// The peers that have reported that their logs end below `slot`.
-    behind: BTreeMap<NodeId, StorageId>,
+    behind: SmallMap<NodeId, StorageId>,
     foreign_at: Option<Time>,
     /// Set if the state comes from this log but is wrong: the peers that may replace it.
     donors: Option<Vec<NodeId>>,

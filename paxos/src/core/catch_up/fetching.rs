@@ -1,23 +1,26 @@
 //! Fetches a snapshot from a peer and installs it.
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use alloc::{sync::Arc, vec::Vec};
 use core::cmp::Reverse;
 
 use bytes::Bytes;
 
 use super::NoChunk;
-use crate::core::{
-    Base,
-    alarm::Alarm,
-    io::Output,
-    message::Message,
-    serving::{Limits, MAX_IN_FLIGHT},
-    status::FetchStatus,
-    timeout::Timeout,
-};
 use crate::planted::{self, Bug};
 use crate::snapshot::SnapshotHeader;
 use crate::types::{NodeId, Slot, StorageId, Time};
+use crate::{
+    core::{
+        Base,
+        alarm::Alarm,
+        io::Output,
+        message::Message,
+        serving::{Limits, MAX_IN_FLIGHT},
+        status::FetchStatus,
+        timeout::Timeout,
+    },
+    support::SmallMap,
+};
 
 /// Number of unanswered retries after which the fetch moves to another peer.
 const MAX_UNANSWERED: u8 = 4;
@@ -164,7 +167,7 @@ impl Base {
     /// Starts fetching a snapshot, after every peer asked for entries has either trimmed them or not replied.
     /// `for_damage` holds additional snapshot offers, from peers that were asked for damaged entries. Returns
     /// false if no useful snapshot was offered or the backoff has not ended.
-    pub(super) fn begin_fetch(&mut self, for_damage: BTreeMap<NodeId, Slot>) -> bool {
+    pub(super) fn begin_fetch(&mut self, for_damage: SmallMap<NodeId, Slot>) -> bool {
         let Fetching { not_before, donor, .. } = self.catch_up.fetching;
         if self.now < not_before || donor.is_some_and(|(_, until)| self.now < until) {
             return false;

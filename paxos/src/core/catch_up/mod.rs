@@ -28,12 +28,15 @@ mod fetching;
 mod no_chunk;
 mod request;
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 pub(super) use self::no_chunk::NoChunk;
 use self::{distrust::Distrust, fetching::Fetching, request::PeerRequest};
 use super::{Base, log::NewlyChosen, message::Message};
-use crate::types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time};
+use crate::{
+    support::SmallMap,
+    types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time},
+};
 
 /// Outstanding catch-up requests.
 #[derive(Clone, Debug, Default, Hash)]
@@ -145,7 +148,7 @@ impl Base {
         let mut peer = self.next_to_ask();
         if peer.is_none() {
             self.catch_up.missing.reset();
-            if self.begin_fetch(BTreeMap::new()) {
+            if self.begin_fetch(SmallMap::new()) {
                 return;
             }
             peer = self.next_to_ask();

@@ -1,10 +1,10 @@
 //! A request for entries that is sent to each peer in turn until one supplies them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 
 use crate::{
     core::timeout::Timeout,
+    support::{SmallMap, SmallSet},
     types::{NodeId, Slot, Time},
 };
 
@@ -13,9 +13,9 @@ pub(super) struct PeerRequest {
     /// The peer that was asked most recently, and when to retry.
     pub(super) open: Option<(NodeId, Time)>,
     /// The peers that were asked and have sent nothing since.
-    pub(super) tried: BTreeSet<NodeId>,
+    pub(super) tried: SmallSet<NodeId>,
     /// The peers that have trimmed the entries, each with the slot of its snapshot.
-    pub(super) offers: BTreeMap<NodeId, Slot>,
+    pub(super) offers: SmallMap<NodeId, Slot>,
     /// The peer that is sending entries. It is asked first, because the next request acknowledges them.
     pub(super) supplier: Option<NodeId>,
     /// The last request was answered with entries, so the next one to the supplier is an acknowledgement.

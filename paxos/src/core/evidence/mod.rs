@@ -33,7 +33,7 @@
 mod lineage;
 mod voters;
 
-use alloc::{collections::BTreeSet, vec, vec::Vec};
+use alloc::{vec, vec::Vec};
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -52,8 +52,11 @@ use super::{
     role::Role,
     transition::Transition,
 };
-use crate::planted::{self, Bug};
 use crate::types::{Membership, NodeId, Quarantine, Slot, StorageId, Time};
+use crate::{
+    planted::{self, Bug},
+    support::SmallSet,
+};
 
 /// What a replica knows about the past of its group. It is sent to peers and saved by the driver.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
@@ -83,7 +86,7 @@ pub(super) struct Observer {
     /// The membership version with which this incarnation started.
     began_in: u64,
     /// The members on the other side of a fork.
-    forked: BTreeSet<AcceptorId>,
+    forked: SmallSet<AcceptorId>,
     sharing: Throttle,
     saving: Throttle,
 }

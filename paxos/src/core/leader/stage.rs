@@ -22,10 +22,13 @@
 //! heartbeats keep arriving without `Drain`, or when its leader changes. A removed node receives no more
 //! heartbeats, so it keeps draining until it learns of its removal.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
-use crate::core::{Base, message::Message, promises::Promises, requests::Requester};
 use crate::types::{Ballot, Change, Membership, NodeId, Time};
+use crate::{
+    core::{Base, message::Message, promises::Promises, requests::Requester},
+    support::SmallMap,
+};
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct ChangeRequest {
@@ -110,7 +113,7 @@ pub(super) struct Drain {
     /// Identifies the drain within this leadership.
     number: u64,
     /// The peers being removed, and whether each has replied `Drained`.
-    drained: BTreeMap<NodeId, bool>,
+    drained: SmallMap<NodeId, bool>,
     give_up_at: Time,
 }
 

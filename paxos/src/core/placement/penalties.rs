@@ -1,10 +1,12 @@
 //! Exponential backoff for the voters that have failed recently. Every replica keeps it in every role, because
 //! the node that must remember a failure is the next leader.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use crate::types::{Membership, NodeId, Time};
+use crate::{
+    support::SmallMap,
+    types::{Membership, NodeId, Time},
+};
 
 /// A penalty doubles with each repetition, at most this many times. Repetitions are forgotten after the longest
 /// penalty has passed without one.
@@ -38,7 +40,7 @@ struct Penalty {
 }
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Penalties(BTreeMap<(NodeId, Offense), Penalty>);
+pub(crate) struct Penalties(SmallMap<(NodeId, Offense), Penalty>);
 
 impl Penalties {
     pub(super) fn add(&mut self, node: NodeId, offense: Offense, now: Time, election_timeout: Duration) {

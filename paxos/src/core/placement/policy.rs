@@ -1,6 +1,6 @@
 //! The decision whether to hand over, and to whom. It is a function of a [`View`] and of the earlier reports.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
 
 use super::{
@@ -10,9 +10,9 @@ use super::{
     rival::{Benchmark, Rival, is_clearly_lower},
     signal::Trial,
 };
-use crate::core::config::Config;
 use crate::planted::{self, Bug};
 use crate::types::{GroupId, NodeId, Slot, Time};
+use crate::{core::config::Config, support::SmallMap};
 
 /// If a node that took over for latency is itself the slowest within this many election timeouts, the load of
 /// leading is the cause, and another handover would not help.
@@ -146,7 +146,7 @@ enum Choice {
 pub(crate) struct Policy {
     pub(crate) pace: Pace,
     /// The voters that are being surveyed.
-    rivals: BTreeMap<NodeId, Rival>,
+    rivals: SmallMap<NodeId, Rival>,
     tolerance: Option<Tolerance>,
     is_undecided: bool,
 }

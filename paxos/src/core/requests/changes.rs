@@ -60,7 +60,7 @@ impl Base {
             let lost = self
                 .requests
                 .changes
-                .extract_if(.., |_, asked| asked.give_up_at.is_some_and(|at| at <= self.now));
+                .extract_if(|_, asked| asked.give_up_at.is_some_and(|at| at <= self.now));
             self.outputs.extend(lost.map(|(_, asked)| Output::Unknown { token: asked.token }));
         }
         if !self.requests.unconfirmed.is_empty() {

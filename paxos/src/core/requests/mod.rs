@@ -11,7 +11,7 @@ mod read_rounds;
 mod reads;
 mod transfers;
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 pub(crate) use self::endorsement::Endorsement;
 pub(super) use self::read_rounds::ReadRounds;
@@ -22,7 +22,10 @@ use self::{
     transfers::TransferRequest,
 };
 use super::{Base, io::Token};
-use crate::types::{ChangeRejection, Incarnation, Membership, NodeId, Time};
+use crate::{
+    support::SmallMap,
+    types::{ChangeRejection, Incarnation, Membership, NodeId, Time},
+};
 
 /// The requester of an operation on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -39,7 +42,7 @@ pub(super) struct Requests {
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
     /// Forwarded membership changes by request id.
-    changes: BTreeMap<u64, Asked>,
+    changes: SmallMap<u64, Asked>,
     /// The last request id. It starts at `incarnation << 20`, above the ids of earlier incarnations.
     last_change: u64,
     /// The answers that wait for the voters to confirm the membership, and when to ask them again.
@@ -55,7 +58,7 @@ impl Requests {
         Self {
             proposals: Proposals::new(),
             reads: Reads::new(incarnation),
-            changes: BTreeMap::new(),
+            changes: SmallMap::new(),
             last_change: incarnation.0 << 20,
             unconfirmed: Vec::new(),
             confirm_at: Time::default(),

@@ -270,7 +270,7 @@ impl Base {
             proposals.drop_cancelled();
             self.outputs.push_back(Output::Rejected { token, reason: Rejection::Expired });
         } else if cancel(&mut proposals.numbered)
-            || changes.extract_if(.., |_, asked| asked.token == token).count() > 0
+            || changes.extract_if(|_, asked| asked.token == token).count() > 0
             || unconfirmed.extract_if(.., |(requester, _)| *requester == Requester::Own(token)).count() > 0
         {
             self.outputs.push_back(Output::Unknown { token });

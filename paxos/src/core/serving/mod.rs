@@ -22,7 +22,7 @@ mod promise;
 mod stream;
 mod window;
 
-use alloc::{collections::BTreeMap, vec, vec::Vec};
+use alloc::{vec, vec::Vec};
 
 use bytes::Bytes;
 
@@ -33,6 +33,7 @@ use self::{
 pub(super) use self::{stream::MAX_IN_FLIGHT, window::Limits};
 use super::{Base, extension::Extension, io::Output, message::Message};
 use crate::{
+    support::SmallMap,
     types::{Accepted, NodeId, Slot, Time},
     varint,
 };
@@ -46,7 +47,7 @@ const IDLE_TIMEOUTS: u32 = 4;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Serving {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SmallMap<NodeId, Peer>,
     promise: Option<SentPromise>,
 }
 

@@ -1,11 +1,6 @@
 //! When rounds of comparison are due, and what their reports mean.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    mem,
-    time::Duration,
-    vec::Vec,
-};
+use std::{collections::VecDeque, mem, time::Duration, vec::Vec};
 
 use super::{
     relation::{Coverage, Depth, Relation, is_same_release},
@@ -15,6 +10,7 @@ use super::{
 use crate::{
     host::status::DigestComparison,
     state_machine::row_digests,
+    support::SmallMap,
     types::{MAX_MEMBERS, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{Report, Round},
 };
@@ -52,9 +48,9 @@ pub(super) struct Rounds {
     targets: VecDeque<Round>,
     /// The members that have reported, with their disks. Any other member is new, so its request for a round
     /// does not wait for the cost budget.
-    reported: BTreeMap<NodeId, StorageId>,
+    reported: SmallMap<NodeId, StorageId>,
     /// The peers whose digest differed when it was last compared, and whether only a full round has shown that.
-    differing: BTreeMap<NodeId, bool>,
+    differing: SmallMap<NodeId, bool>,
     /// Likewise for [`DigestComparison::is_disputed`].
     disputed: Option<bool>,
     /// That of this replica's last report.
@@ -83,8 +79,8 @@ impl Rounds {
             leader: None,
             recent: VecDeque::new(),
             targets: VecDeque::new(),
-            reported: BTreeMap::new(),
-            differing: BTreeMap::new(),
+            reported: SmallMap::new(),
+            differing: SmallMap::new(),
             disputed: None,
             release: None,
             history,

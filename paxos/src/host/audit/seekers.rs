@@ -1,9 +1,10 @@
 //! The reports of release 0.2.6 do not say that their state is outvoted. Such a replica seeks a healthy peer every second,
 //! though, and only while it withholds its state.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use crate::{
+    support::SmallMap,
     types::{NodeId, Time},
     wire::audit::{Report, Status},
 };
@@ -11,10 +12,10 @@ use crate::{
 const MAX_AGE: Duration = Duration::from_secs(4);
 
 /// When each member has last sent a [`Seek`](crate::wire::audit::Extension::Seek).
-pub(super) struct Seekers(BTreeMap<NodeId, Time>);
+pub(super) struct Seekers(SmallMap<NodeId, Time>);
 
 impl Seekers {
-    pub(super) const NONE: Self = Self(BTreeMap::new());
+    pub(super) const NONE: Self = Self(SmallMap::new());
 
     pub(super) fn note(&mut self, now: Time, peer: NodeId) {
         self.0.retain(|_, at| now.since(*at) < MAX_AGE);

@@ -6,11 +6,12 @@
 //! voter's state has stayed in one process, and has been changed only by the log, since an *agreement*: a round in which all
 //! replicas had the same release and equal states. The empty log is an agreement of those that have applied all of it.
 
-use std::{collections::BTreeMap, time::Duration, vec::Vec};
+use std::{time::Duration, vec::Vec};
 
 use super::relation::{Coverage, Depth, Relation, is_same_release};
 use crate::{
     planted::{self, Bug},
+    support::SmallMap,
     types::{Member, Membership, NodeId, Role, StorageId},
     wire::audit::{Basis, Report, Round, Status},
 };
@@ -20,7 +21,7 @@ const MIN_WAIT: Duration = Duration::from_secs(5);
 /// It also gets this multiple of the round's cost, which covers the pause between two scans, and the second one.
 pub(super) const WAIT_FACTOR: u32 = 12;
 
-pub(super) type Reports = BTreeMap<NodeId, (StorageId, Report)>;
+pub(super) type Reports = SmallMap<NodeId, (StorageId, Report)>;
 
 /// What a round says about this replica's state. A majority is one of the voters with data.
 #[derive(Clone, Debug, PartialEq, Eq)]

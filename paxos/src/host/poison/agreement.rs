@@ -8,10 +8,11 @@
 //! A promise is never withdrawn, so coordinators cannot disagree, and any node can finish an interrupted
 //! agreement by starting again.
 
-use std::{collections::BTreeMap, format, string::String, vec, vec::Vec};
+use std::{format, string::String, vec, vec::Vec};
 
 use crate::{
     recovery::poison::Skip,
+    support::SmallMap,
     types::{Member, Membership, NodeId, Role, Slot, StorageId},
     wire::skip::{Request, Vote},
 };
@@ -23,7 +24,7 @@ pub(crate) struct Agreement {
     request: Request,
     /// The members that have not objected in an earlier step.
     asked: Vec<Member>,
-    votes: BTreeMap<NodeId, Vote>,
+    votes: SmallMap<NodeId, Vote>,
     objections: Objections,
     max_objections: usize,
 }
@@ -45,7 +46,7 @@ impl Agreement {
                        acknowledged it";
         Self {
             request: Request { skip, is_binding: false, is_forced },
-            votes: BTreeMap::new(),
+            votes: SmallMap::new(),
             objections: if has_replaced && since > skip.slot && !is_forced {
                 vec![(coordinator, changed.into())]
             } else {

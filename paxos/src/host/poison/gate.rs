@@ -5,7 +5,6 @@
 //! before it receives an entry or a snapshot.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -14,7 +13,7 @@ use std::{
 };
 
 use crate::{
-    support::unwind::lock,
+    support::{SmallMap, unwind::lock},
     types::{NodeId, StorageId},
 };
 
@@ -22,7 +21,7 @@ pub(crate) struct Gate {
     has_decisions: AtomicBool,
     /// The disk with which each peer has acknowledged the decisions. `None` if the replica has a message for
     /// or from a peer that has not.
-    peers: Mutex<BTreeMap<NodeId, Option<StorageId>>>,
+    peers: Mutex<SmallMap<NodeId, Option<StorageId>>>,
 }
 
 impl Gate {
@@ -68,6 +67,6 @@ impl Gate {
     pub(crate) fn take_uninformed(&self, members: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
         let mut peers = lock(&self.peers);
         members.for_each(|member| _ = peers.entry(member).or_default());
-        peers.extract_if(.., |_, acknowledged| acknowledged.is_none()).map(|(peer, _)| peer).collect()
+        peers.extract_if(|_, acknowledged| acknowledged.is_none()).map(|(peer, _)| peer).collect()
     }
 }

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_of_the_last_release_withholds_the_state_but_proves_nothing() {
+    fn a_finding_of_0_2_6_withholds_the_state_but_proves_nothing() {
         let saved = Saved::decode(&encode(&Some(released()))).unwrap();
         assert_eq!((saved.finding, saved.suspension.unwrap().why), (None, "it differed".into()));
         assert_eq!(Saved::decode(&encode(&None::<Released>)).unwrap_or_default(), Saved::default());
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_release_replaces_only_a_state_that_this_one_would() {
+    fn release_0_2_6_replaces_only_a_state_that_this_one_would() {
         let Released { why, donors, is_set_aside } = released();
         let copy = Some(Aside { slot: Slot(7), is_second: true });
         let finding = Finding { why, donors, is_set_aside, ground: Some(Ground::Difference), copy };

@@ -1,13 +1,6 @@
 //! The decisions of a repair: a pure function from a state, an event and the situation to the next state and its effects.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    format, mem,
-    string::String,
-    time::Duration,
-    vec,
-    vec::Vec,
-};
+use std::{collections::VecDeque, format, mem, string::String, time::Duration, vec, vec::Vec};
 
 use super::{
     case::{Case, MAX_TIMEOUT, Phase, TIMEOUT},
@@ -21,6 +14,7 @@ use crate::{
         condition::Condition,
     },
     planted::{self, Bug},
+    support::SmallMap,
     types::{NodeId, Slot, Time},
 };
 
@@ -43,7 +37,7 @@ pub(super) struct State {
     completed: VecDeque<Time>,
     ask_at: Time,
     /// Whether each peer that has answered since the last question is healthy.
-    answers: BTreeMap<NodeId, bool>,
+    answers: SmallMap<NodeId, bool>,
 }
 
 /// What a decision depends on, besides the state.
@@ -140,7 +134,7 @@ impl State {
             last: None,
             completed: VecDeque::new(),
             ask_at: now,
-            answers: BTreeMap::new(),
+            answers: SmallMap::new(),
         }
     }
 

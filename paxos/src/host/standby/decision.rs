@@ -1,11 +1,12 @@
 //! What a replica on standby does next.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration, vec::Vec};
+use std::{cmp::Reverse, time::Duration, vec::Vec};
 
 use crate::{
     host::audit::Match,
     planted::{self, Bug},
     state_machine::interpreter::{Command, Interpreter},
+    support::SmallMap,
     types::{Member, Membership, NodeId, Role, Slot},
     wire::audit::Standing,
 };
@@ -35,7 +36,7 @@ pub(super) struct Situation<'a> {
     pub(super) own: NodeId,
     pub(super) interpreter: &'a Interpreter,
     /// Includes this replica.
-    pub(super) standings: BTreeMap<NodeId, Standing>,
+    pub(super) standings: SmallMap<NodeId, Standing>,
     pub(super) members: &'a Membership,
     pub(super) leader: Option<NodeId>,
     /// The last comparison in this term.

@@ -2,10 +2,8 @@
 
 use std::{boxed::Box, sync::Arc, time::Duration, vec::Vec};
 
-use tokio::{
-    task::{JoinSet, spawn_blocking},
-    time::timeout,
-};
+use futures_util::FutureExt as _;
+use tokio::{task::JoinSet, time::timeout};
 
 use super::{callers::Callers, subscribers::Subscribers};
 use crate::{
@@ -23,7 +21,7 @@ use crate::{
         tombstones,
         watchdog::Activity,
     },
-    support::unwind::lock,
+    support::{tasks::spawn_blocking, unwind::lock},
     types::{Identity, NodeId, Slot, Time, WriteOp},
     wire::{Envelope, Outgoing, audit::AuditMessage},
 };
@@ -102,20 +100,28 @@ impl Executor {
             JobKind::LoadChunk => {
                 let environment = self.environment.clone();
                 let mut has_ended = self.shared.has_ended.subscribe();
-                self.jobs.spawn(async move {
-                    let ended = async { _ = has_ended.wait_for(|has_ended| *has_ended).await };
-                    let read = async { environment.blocking(run).await.unwrap_or_default() };
-                    environment.throttle.run(environment.clock, ended, read).await;
-                })
+                self.jobs.spawn(
+                    async move {
+                        let ended = async { _ = has_ended.wait_for(|has_ended| *has_ended).await };
+                        let read = async { environment.blocking(run).await.unwrap_or_default() };
+                        environment.throttle.run(environment.clock, ended, read).await;
+                    }
+                    .boxed(),
+                )
             }
-            _ if !self.environment.config.storage_thread => self.jobs.spawn(async move { _ = run() }),
-            JobKind::SaveEvidence => self.jobs.spawn(self.environment.evidence.run(move || _ = run())),
+            _ if !self.environment.config.storage_thread => self.jobs.spawn(async move { _ = run() }.boxed()),
+            JobKind::SaveEvidence => {
+                self.jobs.spawn(self.environment.evidence.run(move || _ = run()).boxed())
+            }
             JobKind::ComputeDigest => {
                 let permits = self.environment.digests.clone();
-                self.jobs.spawn(async move {
-                    let _permit = timeout(MAX_DIGEST_WAIT, permits.acquire()).await;
-                    let _ = spawn_blocking(run).await;
-                })
+                self.jobs.spawn(
+                    async move {
+                        let _permit = timeout(MAX_DIGEST_WAIT, permits.acquire()).await;
+                        let _ = spawn_blocking(run).await;
+                    }
+                    .boxed(),
+                )
             }
             _ => self.jobs.spawn_blocking(move || _ = run()),
         };

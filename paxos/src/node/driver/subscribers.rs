@@ -37,7 +37,8 @@ pub(in crate::node) struct Subscribers {
 impl Subscribers {
     /// For a replica that starts from `snapshot`.
     pub(in crate::node) fn new(snapshot: Option<&SnapshotHeader>) -> Self {
-        let mut marks = BTreeMap::from([(Slot::ZERO, Origins::default())]);
+        let mut marks = BTreeMap::new();
+        marks.insert(Slot::ZERO, Origins::default());
         marks.extend(snapshot.map(|header| (header.upto, header.origins.clone())));
         Self { marks, next_mark: Slot(MARK_SLOTS), waiting: Vec::new() }
     }

@@ -58,17 +58,17 @@ impl Node {
         address: impl Into<String>,
         machine: M,
     ) -> Result<Group, NodeError> {
-        self.check_machine::<M>(group)?;
         self.create_group(group, address.into(), Box::new(machine)).await
     }
 
-    fn create_group(
+    pub(crate) fn create_group(
         &self,
         group: GroupId,
         address: String,
         machine: Box<dyn AnyMachine>,
     ) -> Compiled<'_, Result<Group, NodeError>> {
         Box::pin(async move {
+            self.check_machine(group, &*machine)?;
             let (_changing, recovered) = self.reserve_group(group).await?;
             if !LogState::of(&recovered).is_empty {
                 return Err(NodeError::Configuration(format!(

@@ -1,11 +1,10 @@
 //! Starting the groups of a witness, and keeping witnesses and nodes with data apart.
 
-use std::{any::TypeId, format};
+use std::{any::Any, format};
 
 use super::super::{config::Config, error::NodeError, group::Group, running::Node};
 use crate::{
     host::Stateless,
-    state_machine::StateMachine,
     types::{GroupId, Membership},
 };
 
@@ -32,11 +31,8 @@ impl Node {
         }
     }
 
-    pub(super) fn check_machine<M: StateMachine>(&self, group: GroupId) -> Result<(), NodeError> {
-        let why = match (
-            self.environment.identity.storage.is_witness(),
-            TypeId::of::<M>() == TypeId::of::<Stateless>(),
-        ) {
+    pub(super) fn check_machine(&self, group: GroupId, machine: &dyn Any) -> Result<(), NodeError> {
+        let why = match (self.environment.identity.storage.is_witness(), machine.is::<Stateless>()) {
             (true, false) => "a witness runs no state machine; use Node::witness_group",
             (false, true) => "this node is not a witness; see NodeBuilder::witness",
             _ => return Ok(()),

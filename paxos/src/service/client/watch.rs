@@ -15,6 +15,7 @@ use crate::{
     cause::UnavailableCause,
     planted::{self, Bug},
     service::error::{Error, decode_answer},
+    support::tasks::spawn,
     typed::Service,
 };
 
@@ -140,7 +141,7 @@ impl Request {
                 }
             }
         };
-        Self { task: tokio::spawn(follow.in_current_span()), outcome }
+        Self { task: spawn(follow.in_current_span()), outcome }
     }
 }
 

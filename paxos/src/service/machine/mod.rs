@@ -1,5 +1,4 @@
-//! Applies a service's log. It admits the commands of a run, has the executor execute them, records them in the feed,
-//! replies, and notifies the watches.
+//! The state machine of a service, which adds sessions, the time, idempotency keys and the feed to its executor.
 //!
 //! At version 0 the machine is indistinguishable from its sessions. Nodes that run only those can therefore share a
 //! group with it.
@@ -17,88 +16,35 @@ pub(crate) mod state;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 pub(crate) mod timer_runs;
+pub(crate) mod untyped;
 pub(crate) mod versions;
 pub(crate) mod watchers;
 
-use std::{
-    any::Any,
-    borrow::Cow,
-    boxed::Box,
-    fmt, io, iter,
-    marker::PhantomData,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    vec::Vec,
-};
-
-use bytes::Bytes;
-use tokio::sync::watch;
+use std::{any::Any, boxed::Box, fmt, io, marker::PhantomData};
 
 use self::{
     executor::{Executor, HandWritten},
-    format::{Entry, Query, Timer},
-    frozen::{Frozen, Prefix},
-    history::History,
-    idempotency::{Admission, Keyed, Keys, Refusal},
-    pipelines::{
-        Pipelines,
-        wire::{self, Header, Verdict},
-    },
-    position::{Mark, Position},
-    published::Published,
-    reader::WithClock,
-    state::State,
-    timer_runs::{Expected, Observation},
+    position::Position,
+    untyped::{Declaration, Untyped},
 };
 use crate::{
     forward_state_machine,
-    node::results::ResultQuotas,
-    planted::{self, Bug},
-    recovery::poison::scope,
-    sessions::{
-        Limits, Sessions,
-        ledger::{self, Ledger, Salt},
-    },
+    sessions::{Limits, Sessions, ledger::Ledger},
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
-        QueryError, SnapshotSource, StateMachine, interpreter::Interpreter, replies::Replies,
+        FileCheck, MachineError, Persistent, Provenance, SnapshotSource, StateMachine,
+        interpreter::Interpreter,
     },
-    support::{quota::Quota, splitmix::mix, unwind::lock},
-    typed::{
-        Service, Typed, TypedStateMachine, call::Call, context, decode_command, encode_command, fingerprint,
-        is_discarded, is_executed,
-    },
-    types::{ProposalId, Slot},
+    typed::{Service, Typed, TypedStateMachine, context},
+    types::Slot,
 };
-
-const RUN_REPLY_BYTES: usize = 64 << 20;
 
 /// The state of the service `S` on one node, for [`Replica::start`](super::Replica::start).
 ///
 /// It also opens the log and the snapshots of a group that has so far run `S` in [`Sessions`].
 pub struct Machine<S> {
-    ledger: Ledger,
-    executor: Box<dyn Executor>,
-    /// Those of the current run.
-    replies: Replies,
-    quotas: Arc<ResultQuotas>,
-    /// For the replies of one run to the callers of other nodes. Only a retry or a feed can ask for those.
-    run_quota: Arc<Quota>,
-    state: State,
-    keys: Keys,
-    pipelines: Pipelines,
-    /// Not part of the digest, because replicas may retain different parts of it.
-    history: History,
-    pub(crate) version: watch::Sender<u32>,
-    pub(crate) applied: Arc<watch::Sender<Slot>>,
-    pub(super) published: Arc<Published>,
-    #[cfg(feature = "testing")]
-    pub(crate) observer: Option<Box<Observer>>,
+    pub(crate) untyped: Untyped,
     service: PhantomData<fn(S)>,
 }
-
-/// Sees the machine after each query, and after each run with its replies.
-#[cfg(feature = "testing")]
-type Observer = dyn Fn(&dyn StateMachine, Option<(&[ApplyCommand], &[Bytes])>) + Send;
 
 impl<S: TypedStateMachine> Machine<S> {
     /// A service in memory with this initial state, which must be the same on every node.
@@ -108,9 +54,9 @@ impl<S: TypedStateMachine> Machine<S> {
 
     /// Runs `inspect` in the context of a query. `None` if the machine is not from [`new`](Self::new).
     pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> Option<(T, Position)> {
-        let typed: &Typed<S> = (&*self.executor as &dyn Any).downcast_ref()?;
-        let result = context::with_query(self.published.clone(), || inspect(typed.state()));
-        Some((result, Position::new(self.end(), 0)))
+        let typed: &Typed<S> = (&*self.untyped.executor as &dyn Any).downcast_ref()?;
+        let result = context::with_query(self.untyped.published.clone(), || inspect(typed.state()));
+        Some((result, Position::new(self.untyped.end(), 0)))
     }
 }
 
@@ -121,20 +67,6 @@ impl<S: Service + StateMachine> From<Sessions<S>> for Machine<S> {
     }
 }
 
-/// The commands of one `apply`, once the ledger and the keys have admitted them.
-struct Run<'a> {
-    upto: Slot,
-    /// After the last command.
-    state: State,
-    calls: Vec<Call<'a>>,
-    /// The calls with an idempotency key, by ascending position.
-    keyed: Vec<(usize, Admission)>,
-    /// Likewise those of pipelines.
-    pipelined: Vec<(usize, Verdict)>,
-    /// The position of the timer's command, if this node's leader task awaits its result.
-    timer: Option<(usize, Arc<Expected>)>,
-}
-
 impl<S: Service> Machine<S> {
     pub(crate) fn of(mut executor: impl Executor, limits: Limits) -> Self {
         let ledger = Ledger::new(limits, &mut executor);
@@ -142,443 +74,12 @@ impl<S: Service> Machine<S> {
     }
 
     fn with_ledger(executor: Box<dyn Executor>, ledger: Ledger) -> Self {
-        let keys = Keys::default();
-        Self {
-            history: History::default(),
-            applied: Arc::new(watch::Sender::new(ledger.applied())),
-            published: Arc::new(Published::new(keys.usage())),
-            ledger,
-            executor,
-            replies: Replies::default(),
-            quotas: ResultQuotas::new(None),
-            run_quota: Quota::new(RUN_REPLY_BYTES),
-            state: State::default(),
-            keys,
-            pipelines: Pipelines::default(),
-            version: watch::Sender::new(0),
-            #[cfg(feature = "testing")]
-            observer: None,
-            service: PhantomData,
-        }
+        Self { untyped: Untyped::new(Declaration::of::<S>(), executor, ledger), service: PhantomData }
     }
-
-    #[cfg(all(test, feature = "testing"))]
-    pub(super) const fn assume_version(&mut self, version: u32) {
-        self.state.version = version;
-    }
-
-    /// Counts its results together with those of the other services of its node.
-    pub(super) fn share_quotas(&mut self, quotas: Arc<ResultQuotas>) {
-        let _ = self.published.answers.set(quotas.answers.clone());
-        self.quotas = quotas;
-    }
-
-    pub(super) fn can_limit_reads(&self) -> bool {
-        self.executor.can_limit_reads()
-    }
-
-    /// Before this state bootstraps a group at `clock_ms`. Only one from a backup has a version: an imported one has none yet.
-    pub(super) fn prepare_bootstrap(&mut self, clock_ms: u64) -> Result<(), MachineError> {
-        if self.state.version == 0 {
-            return Ok(());
-        }
-        context::with_stamp(Some(self.state.stamp(clock_ms)), || self.executor.restored())
-            .map_err(|error| error.context("cannot adjust the restored state"))
-    }
-
-    /// Gives each command its context, and selects those that are executed.
-    fn admit<'a>(
-        &mut self,
-        Chosen { upto, commands }: Chosen<'a>,
-        quotas: &'a ResultQuotas,
-        run_quota: &'a Arc<Quota>,
-    ) -> Result<Run<'a>, MachineError> {
-        let skipped = scope::skipped();
-        if skipped.iter().any(|command| Entry::parse(&command.payload).is_timer()) {
-            self.published.has_skipped_timer.store(true, Relaxed);
-        }
-        self.ledger.begin(&mut *self.executor, upto, &skipped);
-        let calls = Vec::with_capacity(commands.len());
-        let mut run =
-            Run { upto, state: self.state, calls, keyed: Vec::new(), pipelined: Vec::new(), timer: None };
-        for logged in commands {
-            let entry = Entry::parse(&logged.payload);
-            let before_ms = run.state.time_ms;
-            let seed = match run.state.advance(logged, &entry, S::VERSION) {
-                Ok(seed) => seed,
-                Err(error) => return logged.track(|| Err(error)),
-            };
-            let time_ms = run.state.time_ms;
-            if let Entry::Raise { is_correction: true, .. } = entry {
-                self.keys.postpone(time_ms - before_ms);
-            }
-            let command = entry.into_session_command(&logged.payload);
-            let Some(payload) = self.ledger.admit(logged.slot, command) else { continue };
-            if entry.is_timer()
-                && let Some(expected) = self.published.timer_runs.begin(logged.slot, time_ms)
-            {
-                run.timer = Some((run.calls.len(), expected));
-            }
-            let (payload, keeps_reply) = if let Some((header, command)) = Header::split(payload) {
-                let verdict = self.pipelines.admit(header);
-                run.pipelined.push((run.calls.len(), verdict));
-                (if verdict == Verdict::Executed { command } else { &[] }, false)
-            } else {
-                Keyed::parse(payload)
-                    .map_or((payload, false), |keyed| self.admit_key(&mut run, logged, &keyed))
-            };
-            run.calls.push(Call {
-                logged,
-                payload,
-                keeps_reply,
-                stamp: seed.map(|seed| run.state.stamp_with(seed)),
-                quota: Some(quotas.for_reply_to(logged.id).unwrap_or(run_quota)),
-            });
-        }
-        Ok(run)
-    }
-
-    /// Returns the command without its key, and whether the key is new. If not, the call is cancelled.
-    #[inline(never)]
-    fn admit_key<'a>(
-        &mut self,
-        run: &mut Run<'a>,
-        logged: &ApplyCommand,
-        keyed: &Keyed<'a>,
-    ) -> (&'a [u8], bool) {
-        let has_unstable_order = fingerprint::has_unstable_order::<S::Command>;
-        let admission =
-            self.keys.admit(keyed, (logged.slot, logged.id), run.state.time_ms, has_unstable_order);
-        if let Admission::Refused(Refusal::Full) = admission {
-            self.published.refused_keys.fetch_add(1, Relaxed);
-        }
-        let is_new = matches!(admission, Admission::First(_));
-        run.keyed.push((run.calls.len(), admission));
-        (if is_new { keyed.command } else { &[] }, is_new)
-    }
-
-    /// Returns how many of the last calls have a reply. A database has executed the others before a restart.
-    fn execute(&mut self, run: &Run<'_>) -> Result<usize, MachineError> {
-        let replies = &mut self.replies;
-        replies.truncate(0);
-        let mut digests = Vec::new();
-        let execute = |executor: &mut (dyn Executor + 'static), mut calls: &[Call<'_>]| {
-            // The leader appends a timer's command to a slot of its own, when it has applied all earlier ones.
-            if let Some((0, expected)) = &run.timer
-                && expected.wants_digests
-                && calls.len() == run.calls.len()
-                && let Some(timer @ [Call { logged, .. }]) =
-                    calls.chunk_by(|one, next| one.logged.slot == next.logged.slot).next()
-            {
-                digests.extend(executor.fingerprint());
-                executor.execute(logged.slot, timer, replies)?;
-                digests.extend(executor.fingerprint());
-                if logged.slot == run.upto {
-                    return Ok(replies.count());
-                }
-                calls = &calls[1..];
-            }
-            executor.execute(run.upto, calls, replies).map(|()| replies.count())
-        };
-        let new = self.ledger.execute(
-            &mut *self.executor,
-            run.upto,
-            &run.calls,
-            |call| call.logged.slot,
-            execute,
-        )?;
-        if let Some((position, expected)) = &run.timer {
-            let reply =
-                with_replies(&run.calls, &self.replies, new).nth(*position).and_then(|(_, reply)| reply);
-            *lock(&expected.observation) =
-                Some(Observation { reply: reply.map(Bytes::copy_from_slice), digests });
-        }
-        Ok(new)
-    }
-
-    /// Adds a run to the feed. If it has calls of pipelines, returns the index and the mark of each call that
-    /// was added.
-    fn record(&mut self, run: &Run<'_>, new: usize) -> Result<Vec<(usize, Mark)>, MachineError> {
-        let mut recorded = Vec::new();
-        for (index, (call, reply)) in with_replies(&run.calls, &self.replies, new).enumerate() {
-            // Even if it was no longer due, because a replica that has lost the reply cannot know that.
-            let payload = format::unconditional(call.payload);
-            // The others are internal to the executor, like a migration, or were answered with an error and had no effect.
-            if !reply.is_some_and(is_executed) && decode_command::<S::Command>(payload).is_err() {
-                continue;
-            }
-            let Some(command) = call.logged.track(|| Ok::<_, MachineError>(for_feed::<S>(payload)))? else {
-                continue;
-            };
-            let ProposalId { node, incarnation, sequence } = call.logged.id;
-            let sequence = if planted::is(Bug::BatchHasOneFeedPosition) { 0 } else { sequence };
-            let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
-            let reply = reply.filter(|reply| !is_discarded(reply));
-            self.history.add((call.logged.slot, id), &command, reply, S::FEED_BYTES);
-            if !run.pipelined.is_empty() {
-                recorded.push((index, self.history.last()));
-            }
-        }
-        Ok(recorded)
-    }
-
-    /// Puts the verdict and the position in front of the reply to each call of a pipeline.
-    fn complete_pipelined(&mut self, run: &Run<'_>, new: usize, positions: &[Position]) {
-        let mut pipelined = run.pipelined.iter().peekable();
-        let mut revised = Replies::default();
-        let mut prefix = Vec::new();
-        for (index, (reply, position)) in
-            reply_indexes(&run.calls, &self.replies, new).zip(positions).enumerate()
-        {
-            let verdict = pipelined.next_if(|(next, _)| *next == index).map(|(_, verdict)| *verdict);
-            prefix.clear();
-            verdict.inspect(|verdict| verdict.put(*position, &mut prefix));
-            match reply.filter(|_| verdict.is_none_or(|verdict| verdict == Verdict::Executed)) {
-                Some(reply) => self.replies.move_to(reply, &prefix, &mut revised),
-                None => revised.push(&prefix),
-            }
-        }
-        self.replies = revised;
-    }
-
-    /// Stores the replies of a run under their keys, and gives each repeat the reply of its first call.
-    fn complete_keys(&mut self, run: &mut Run<'_>, new: usize) {
-        if !run.keyed.is_empty() {
-            let mut keyed = run.keyed.drain(..).peekable();
-            let mut revised = Replies::default();
-            let replies = reply_indexes(&run.calls, &self.replies, new);
-            for (position, (call, reply)) in run.calls.iter().zip(replies).enumerate() {
-                let position = if planted::is(Bug::KeyTakesNeighborsReply) { position + 1 } else { position };
-                match (keyed.next_if(|(next, _)| *next == position), reply) {
-                    (Some((_, Admission::First(record))), Some(reply)) => {
-                        self.keys.keep(&record, self.replies.get(reply).to_vec().into());
-                        self.replies.move_to(reply, &[], &mut revised);
-                    }
-                    (Some((_, admission)), _) => {
-                        let kept = || self.executor.kept_reply(call).map(Vec::from);
-                        revised.push(&self.keys.complete(admission, kept));
-                        call.charge_reply(&mut revised);
-                    }
-                    (None, Some(reply)) => self.replies.move_to(reply, &[], &mut revised),
-                    (None, None) => revised.push(&[]),
-                }
-            }
-            self.replies = revised;
-        }
-        self.keys.expire(run.state.time_ms);
-        if let Some(released) = self.keys.take_released() {
-            self.executor.release_replies(&released);
-        }
-    }
-
-    fn freeze(&self, executor: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
-        let history = (S::FEED_BYTES > 0).then(|| self.history.clone());
-        let sessions = self.ledger.freeze(executor);
-        Box::new(Frozen {
-            state: self.state,
-            history,
-            keys: self.keys.freeze(),
-            pipelines: self.pipelines.clone(),
-            sessions,
-        })
-    }
-
-    fn salt(&self) -> Option<Salt> {
-        Some(Salt(
-            self.ledger.salt(&*self.executor)?.0
-                ^ self.state.digest()
-                ^ self.keys.digest()
-                ^ self.pipelines.digest(),
-        ))
-    }
-
-    fn with_clock(&self, reader: Arc<dyn ParallelReader>) -> Arc<dyn ParallelReader> {
-        Arc::new(WithClock(reader, self.published.clone()))
-    }
-
-    /// The position of the current state.
-    fn end(&self) -> Mark {
-        // Release 0.2.6 finds only the positions of the feed's commands.
-        if S::FEED_BYTES > 0 && S::FEED_FILTER.is_none() {
-            return self.history.last();
-        }
-        self.history.end(self.ledger.applied())
-    }
-
-    /// Passes the service's own queries to `ask`.
-    fn answer(
-        &self,
-        query: Bytes,
-        ask: impl Fn(Bytes) -> Result<Bytes, QueryError>,
-    ) -> Result<Bytes, QueryError> {
-        let has_feed = S::FEED_BYTES > 0;
-        #[cfg(feature = "testing")]
-        let ask =
-            |query| ask(query).inspect(|_| self.observer.iter().for_each(|observe| observe(self, None)));
-        context::with_query(self.published.clone(), || match Query::parse(&query) {
-            Query::Timer => Ok(self.executor.timer()?.map_or_default(Timer::encode)),
-            Query::Feed(after) if has_feed => {
-                Ok(self.history.query(after, self.end(), self.ledger.applied()))
-            }
-            Query::Positioned(own) if has_feed => {
-                Ok(format::positioned(self.end(), &ask(query.slice_ref(own))?))
-            }
-            Query::Batch(queries) => {
-                wire::answer_queries(queries, self.end(), |own| ask(query.slice_ref(own)))
-            }
-            _ => ask(query),
-        })
-    }
-
-    /// Continues from a snapshot or a checkpoint.
-    fn resume(&mut self, upto: Slot, Prefix { state, history, keys, pipelines }: Prefix) {
-        *lock(&self.published.key_usage) = keys.usage();
-        self.keys = keys;
-        self.pipelines = pipelines;
-        self.history = History::at(upto, history.filter(|_| S::FEED_BYTES > 0));
-        self.install(state);
-        self.published.watchers.reset();
-    }
-
-    fn install(&mut self, state: State) {
-        self.state = state;
-        self.published.has_pipelines.store(self.pipelines.digest() != 0, Relaxed);
-        self.published.set_state(state);
-        self.version.send_if_modified(|version| core::mem::replace(version, state.version) != state.version);
-        self.applied.send_replace(self.ledger.applied());
-    }
-}
-
-/// What the feed retains of a command that has been executed.
-#[inline]
-fn for_feed<S: Service>(command: &[u8]) -> Option<Cow<'_, [u8]>> {
-    let Some(filter) = S::FEED_FILTER else { return Some(command.into()) };
-    let retained = filter(decode_command(command).ok()?)?;
-    Some(encode_command(&retained).map_or(command.into(), |retained| Vec::from(retained).into()))
-}
-
-/// The position after each of the calls, of which the feed has `recorded` some after the mark `before`.
-fn positions(calls: &[Call<'_>], before: Mark, mut recorded: &[(usize, Mark)]) -> Vec<Position> {
-    let mut command = before.command;
-    let position = |(index, call): (usize, &Call<'_>)| {
-        if let [(next, mark), rest @ ..] = recorded
-            && *next == index
-        {
-            command = mark.command;
-            recorded = rest;
-        }
-        let slot = call.logged.slot;
-        Position::new(Mark { slot, command }, recorded.partition_point(|(_, later)| later.slot <= slot))
-    };
-    calls.iter().enumerate().map(position).collect()
-}
-
-/// Pairs the calls with their replies, of which only the last `new` exist.
-fn with_replies<'r, 'a>(
-    calls: &'r [Call<'a>],
-    replies: &'r Replies,
-    new: usize,
-) -> impl Iterator<Item = (&'r Call<'a>, Option<&'r [u8]>)> {
-    calls.iter().zip(reply_indexes(calls, replies, new).map(|index| Some(replies.get(index?))))
-}
-
-/// Where the reply of each call is. Only the last `new` have one.
-fn reply_indexes(
-    calls: &[Call<'_>],
-    replies: &Replies,
-    new: usize,
-) -> impl Iterator<Item = Option<usize>> + use<> {
-    iter::repeat_n(None, calls.len() - new).chain((replies.count() - new..replies.count()).map(Some))
 }
 
 impl<S: Service> StateMachine for Machine<S> {
-    forward_state_machine!(self.executor, except applied, reaches, apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest, query, try_query, query_may_be_slow, reader, freeze_reader);
-
-    fn applied(&self) -> Slot {
-        self.ledger.applied()
-    }
-
-    fn reaches(&self) -> Slot {
-        self.executor.reaches().max(self.ledger.applied())
-    }
-
-    fn apply(&mut self, chosen: Chosen<'_>, answers: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        let quotas = self.quotas.clone();
-        // The caller may still hold replies of the last run, which must not count against this one.
-        if Arc::strong_count(&self.run_quota) > 1 {
-            self.run_quota = self.run_quota.renewed();
-        }
-        let run_quota = self.run_quota.clone();
-        let mut run = self.admit(chosen, &quotas, &run_quota)?;
-        let (executed, changed) = context::collect_changes(|| self.execute(&run));
-        let new = executed?;
-        let before = self.history.last();
-        let recorded = if S::FEED_BYTES > 0 { self.record(&run, new)? } else { Vec::new() };
-        self.complete_keys(&mut run, new);
-        if !run.pipelined.is_empty() {
-            self.complete_pipelined(&run, new, &positions(&run.calls, before, &recorded));
-        }
-        self.ledger.answer(run.upto, &mut self.replies, new, answers);
-        if !chosen.commands.is_empty() {
-            self.install(run.state);
-            self.published.watchers.notify(&changed);
-        }
-        #[cfg(feature = "testing")]
-        self.observer.iter().for_each(|observe| observe(self, Some((chosen.commands, answers))));
-        Ok(())
-    }
-
-    fn query(&self, query: Bytes) -> Bytes {
-        self.answer(query, |query| Ok(self.executor.query(query))).unwrap_or_default()
-    }
-
-    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
-        self.answer(query, |query| self.executor.try_query(query))
-    }
-
-    fn query_may_be_slow(&self, query: &[u8]) -> bool {
-        match Query::parse(query) {
-            Query::Own(own) | Query::Positioned(own) => self.executor.query_may_be_slow(own),
-            Query::Batch(queries) => wire::parts(queries).any(|own| self.executor.query_may_be_slow(own)),
-            Query::Feed(_) | Query::Timer => false,
-        }
-    }
-
-    fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        self.executor.reader().map(|reader| self.with_clock(reader))
-    }
-
-    fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        self.executor.freeze_reader().map(|reader| self.with_clock(reader))
-    }
-
-    fn may_be_slow(&self, command: &[u8]) -> bool {
-        self.executor.entry_may_be_slow(command)
-    }
-
-    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        Ok(self.freeze(self.executor.snapshot()?))
-    }
-
-    fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (prefix, mut rest) = Prefix::read(from, S::VERSION)?;
-        self.ledger.restore(&mut *self.executor, upto, &mut rest)?;
-        self.resume(upto, prefix);
-        Ok(())
-    }
-
-    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
-        self.executor.persistent()?;
-        Some(self)
-    }
-
-    fn digest(&self) -> Option<u64> {
-        Some(self.salt()?.add_to(self.executor.digest()?))
-    }
-
-    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
-        Some(self.salt()?.add_to_source(self.executor.freeze_digest()?))
-    }
+    forward_state_machine!(self.untyped);
 }
 
 /// What only this project's crates need of a [`Machine`].
@@ -591,7 +92,7 @@ pub trait MachineExt<S> {
     /// The executor, for a test of it.
     fn machine(&self) -> &dyn StateMachine;
 
-    /// Likewise.
+    /// The executor, without the rest of the machine.
     fn into_machine(self) -> Box<dyn StateMachine>;
 }
 
@@ -604,60 +105,52 @@ impl<S: Service> MachineExt<S> for Machine<S> {
     }
 
     fn machine(&self) -> &dyn StateMachine {
-        &*self.executor
+        &*self.untyped.executor
     }
 
     fn into_machine(self) -> Box<dyn StateMachine> {
-        self.executor
+        self.untyped.executor
     }
 }
 
 /// For a restored state that is about to bootstrap a new cluster.
 pub fn set_time_back_to<S: Service>(machine: &mut Machine<S>, time_ms: u64) {
-    machine.state.set_back_to(time_ms);
-    machine.install(machine.state);
+    machine.untyped.set_time_back_to(time_ms);
 }
 
 /// The state is saved and replayed together with the session table.
 impl<S: Service> Persistent for Machine<S> {
     fn interpreter(&mut self) -> Option<Interpreter> {
-        ledger::interpreter(&mut *self.executor)
+        self.untyped.interpreter()
     }
 
     fn provenance(&mut self) -> Option<Provenance> {
-        self.executor.persistent()?.provenance()
+        self.untyped.provenance()
     }
 
     fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
-        ledger::database(&mut *self.executor)?.set_provenance(provenance)
+        self.untyped.set_provenance(provenance)
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        let checkpoint = ledger::database(&mut *self.executor)?.checkpoint()?;
-        Ok(self.freeze(checkpoint))
+        self.untyped.checkpoint()
     }
 
     fn checkpoint_bytes(&mut self) -> u64 {
-        self.executor.persistent().map_or(0, Persistent::checkpoint_bytes)
+        self.untyped.checkpoint_bytes()
     }
 
     fn file_check(&mut self) -> Option<Box<dyn FileCheck>> {
-        self.executor.persistent()?.file_check()
+        self.untyped.file_check()
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (prefix, mut rest) = Prefix::read(from, S::VERSION)?;
-        self.ledger.reopen(&mut *self.executor, upto, &mut rest)?;
-        // The ledger ignores a checkpoint that is ahead of the database.
-        if self.ledger.applied() == upto {
-            self.resume(upto, prefix);
-        }
-        Ok(())
+        self.untyped.reopen(upto, from)
     }
 }
 
 impl<S> fmt::Debug for Machine<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Machine").field("state", &self.state).finish_non_exhaustive()
+        f.debug_struct("Machine").field("state", &self.untyped.state).finish_non_exhaustive()
     }
 }

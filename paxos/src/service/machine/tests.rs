@@ -110,7 +110,7 @@ fn first_call(machine: &mut impl StateMachine) -> Bytes {
 fn it_is_a_state_machine_that_keeps_every_capability_of_the_one_inside() {
     let raised = || {
         let mut machine = machine::<2>();
-        machine.assume_version(1);
+        machine.untyped.state.version = 1;
         machine
     };
     let commands = (0..40).flat_map(|n| [stamp(n * 37 % 101, n, &bare()), bare(), raise(1 + n as u32 / 30)]);
@@ -231,7 +231,7 @@ fn a_replica_with_a_snapshot_of_0_2_3_has_the_same_tokens_from_the_next_version_
         loaded.restore(replayed.applied(), &mut &old[..]).unwrap();
         assert_eq!(loaded.digest(), replayed.digest());
 
-        let next = [format::raise(2, loaded.published.state().time_of_raise(clock_ms))];
+        let next = [format::raise(2, loaded.untyped.published.state().time_of_raise(clock_ms))];
         assert_eq!(apply(&mut loaded, &next), apply(&mut replayed, &next));
         assert_eq!(snapshot(&loaded), snapshot(&replayed));
     }
@@ -253,7 +253,7 @@ fn an_outage_counts_once_and_from_when_it_began() {
     ] {
         apply(&mut machine, &[entry]).unwrap();
         machine.restore(machine.applied(), &mut &snapshot(&machine)[..]).unwrap();
-        assert_eq!(machine.published.state().stamp(0).downtime_ms, downtime_ms);
+        assert_eq!(machine.untyped.published.state().stamp(0).downtime_ms, downtime_ms);
     }
 }
 
@@ -263,7 +263,7 @@ fn a_new_version_gives_all_replicas_the_same_downtime() {
         let mut machine = machine::<2>();
         let outage = format::raise_after(Uptime::AtLeast(counted_from), 1, 100);
         apply(&mut machine, &[raise(1), outage, format::raise_after(Uptime::Exactly(150), 2, 200)]).unwrap();
-        assert_eq!(machine.published.state().stamp(0).downtime_ms, 50);
+        assert_eq!(machine.untyped.published.state().stamp(0).downtime_ms, 50);
     }
 }
 
@@ -271,11 +271,11 @@ fn a_new_version_gives_all_replicas_the_same_downtime() {
 fn a_time_that_was_set_back_stays_there_while_the_tokens_rise() {
     let mut machine = machine::<2>();
     apply(&mut machine, &[format::raise(1, 9_000_000)]).unwrap();
-    let before = machine.published.state().stamp(0);
+    let before = machine.untyped.published.state().stamp(0);
     set_time_back_to(&mut machine, 100);
-    let next = format::raise(2, machine.published.state().time_of_raise(200));
+    let next = format::raise(2, machine.untyped.published.state().time_of_raise(200));
     apply(&mut machine, &[next]).unwrap();
-    let after = machine.published.state().stamp(0);
+    let after = machine.untyped.published.state().stamp(0);
     assert_eq!((after.time_ms, after.token), (200, before.token + 1));
 }
 

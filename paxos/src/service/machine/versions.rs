@@ -1,11 +1,12 @@
 //! What the members have announced about their versions of the service.
 
-use std::{collections::BTreeMap, format, string::String, vec::Vec};
+use std::{format, string::String, vec::Vec};
 
 use bytes::Bytes;
 
 use crate::{
     node::PeerHealth,
+    support::SmallMap,
     types::{Member, Membership, NodeId},
 };
 
@@ -47,9 +48,9 @@ fn announced(metadata: &[u8]) -> Option<u32> {
 /// The version of each member that must support a new one. `None` if it has not announced any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Versions {
-    members: BTreeMap<NodeId, Option<u32>>,
+    members: SmallMap<NodeId, Option<u32>>,
     /// All nodes of a sharded cluster, because any of them may receive a replica.
-    cluster: BTreeMap<NodeId, Option<u32>>,
+    cluster: SmallMap<NodeId, Option<u32>>,
 }
 
 impl Versions {
@@ -67,14 +68,14 @@ impl Versions {
             );
         // Until it knows the members, a node must assume that they are older.
         let own_version = (!members.members.is_empty()).then_some(own_version);
-        Self { members: counted.chain([(own, own_version)]).collect(), cluster: BTreeMap::new() }
+        Self { members: counted.chain([(own, own_version)]).collect(), cluster: SmallMap::new() }
     }
 
     pub(crate) fn within(self, cluster: Self) -> Self {
         Self { cluster: cluster.members, ..self }
     }
 
-    fn all(&self) -> BTreeMap<NodeId, Option<u32>> {
+    fn all(&self) -> SmallMap<NodeId, Option<u32>> {
         self.cluster.iter().chain(&self.members).map(|(node, version)| (*node, *version)).collect()
     }
 

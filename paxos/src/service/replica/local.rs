@@ -37,7 +37,7 @@ use crate::{
         machine::{published::Published, watchers::Subscription},
     },
     sessions::{Batcher, ClientOptions, Link},
-    support::small_bytes::SmallBytes,
+    support::{small_bytes::SmallBytes, tasks::spawn},
     typed::{Service, topics::Topic},
     types::{Ballot, Slot},
 };
@@ -64,7 +64,7 @@ impl Local {
         topic_of: fn(&[u8]) -> Option<Topic>,
     ) -> Self {
         let leaders = Arc::<LeaderHistory>::default();
-        tokio::spawn(follow_leader(group.leader(), leaders.clone()));
+        spawn(follow_leader(group.leader(), leaders.clone()));
         let mut options = ClientOptions::default();
         // There is no other node to try, and the group itself follows the leader.
         options.attempt = options.deadline;

@@ -19,12 +19,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use self::{gate::Gate, intake::Intake, local::Local};
 use crate::{
     alarm::AlarmKind,
     error::ReadError,
+    host::AnyMachine,
     node::{
         Group, Node, NodeError, Read,
         ext::{GroupExt as _, NodeExt as _},
@@ -33,18 +35,19 @@ use crate::{
     service::{
         client::handle::Handle,
         error::Error,
-        machine::Machine,
         machine::{
+            Machine,
             format::{self, Query, Timer},
             pipelines::wire::Header,
             position::Position,
             published::Published,
+            untyped::Untyped,
             versions,
         },
     },
     sessions::Link,
     state_machine::StateMachine,
-    support::{opaque::Opaque, unwind::caught},
+    support::{opaque::Opaque, tasks::spawn, unwind::caught},
     typed::{Service, TypedStateMachine, decode_command, decode_query, topics::Topic},
     types::{GroupId, Membership, Slot},
 };
@@ -72,10 +75,19 @@ impl Origin {
         group: GroupId,
         machine: impl StateMachine,
     ) -> Result<Group, NodeError> {
+        self.open(node, group, Box::new(machine)).await
+    }
+
+    fn open(
+        self,
+        node: &Node,
+        group: GroupId,
+        machine: Box<dyn AnyMachine>,
+    ) -> BoxFuture<'_, Result<Group, NodeError>> {
         match self {
-            Self::Members(members) => node.add_group(group, members, machine).await,
-            Self::Join => node.join_group(group, machine).await,
-            Self::Import { address } => node.bootstrap_group(group, address, machine).await,
+            Self::Members(members) => node.open_group(group, Some(members), machine),
+            Self::Join => node.open_group(group, None, machine),
+            Self::Import { address } => node.create_group(group, address, machine),
         }
     }
 }
@@ -103,42 +115,11 @@ impl<S: Service> Replica<S> {
         origin: Origin,
         mut machine: Machine<S>,
     ) -> Result<Self, NodeError> {
-        Self::announce(node)?;
-        let liveness = node.liveness();
-        let active_version = machine.version.subscribe();
-        let applied = Arc::new(machine.applied.subscribe());
-        let published = machine.published.clone();
-        let sender = Arc::downgrade(&machine.applied);
-        let is_on_disk = machine.persistent().is_some();
-        let can_limit_reads = machine.can_limit_reads();
-        machine.share_quotas(node.result_quotas.clone());
-        if let Origin::Import { .. } = origin {
-            machine.prepare_bootstrap(liveness.wall_clock().as_millis() as u64)?;
-        }
-        let group = origin.start(node, group, machine).await?;
-        group.catch_up_before_stale_reads();
-        if is_on_disk && !planted::is(Bug::ShutdownWithoutCheckpoint) {
-            group.require_final_checkpoint();
-        }
-        if let Some(flag) = node.admits_clients.get() {
-            group.admit_requests_while(flag.clone());
-        }
-        let gate = Gate {
-            membership: group.membership(),
-            leader: group.leader(),
-            clock: node.clock(),
-            max_command_bytes: node.replica_config().max_command_bytes,
-            uses_threads: node.uses_threads(),
-            group,
-            liveness,
-            published,
-            active_version,
-            own_version: S::VERSION,
-            can_limit_reads,
-            version_of: version_of::<S>,
-        };
-        let local = spawn_tasks(&gate, sender, applied.clone(), topic_of::<S>);
-        Ok(Self { handle: local.into_handle(), group: gate.group.clone(), gate: Opaque::new(gate), applied })
+        let prepared = Prepared::new(node, &origin, &mut machine.untyped)?;
+        let group = origin.open(node, group, Box::new(machine)).await?;
+        let applied = prepared.applied.clone();
+        let (gate, local) = prepared.serve(node, group.clone(), version_of::<S>, topic_of::<S>);
+        Ok(Self { handle: local.into_handle(), group, gate: Opaque::new(gate), applied })
     }
 
     /// Announces the service's version, as [`start`](Self::start) does. With [placement](crate::placement), call this
@@ -148,22 +129,7 @@ impl<S: Service> Replica<S> {
     ///
     /// The node already announces something else, or the version is 0.
     pub fn announce(node: &Node) -> Result<(), NodeError> {
-        let liveness = node.liveness();
-        let announcement = versions::announcement(S::VERSION);
-        if S::VERSION == 0 {
-            return Err(NodeError::Configuration(
-                "the service's `VERSION` is 0; it must be at least 1".into(),
-            ));
-        }
-        if ![Bytes::new(), announcement.clone()].contains(&liveness.metadata()) {
-            return Err(NodeError::Configuration(
-                "the node already announces other metadata; give all its services the same `VERSION`, and do not \
-                 call `Node::announce`"
-                    .into(),
-            ));
-        }
-        node.refuse_old_announcements(versions::is_from_old_release);
-        node.announce(announcement)
+        announce(node, S::VERSION)
     }
 
     /// A handle that sends its requests through this node. All are clones of one.
@@ -254,22 +220,98 @@ impl<S> fmt::Debug for Replica<S> {
     }
 }
 
-/// Not generic, so that a service's crate does not compile these tasks.
-fn spawn_tasks(
-    gate: &Gate,
-    sender: Weak<watch::Sender<Slot>>,
+fn announce(node: &Node, version: u32) -> Result<(), NodeError> {
+    let liveness = node.liveness();
+    let announcement = versions::announcement(version);
+    if version == 0 {
+        return Err(NodeError::Configuration("the service's `VERSION` is 0; it must be at least 1".into()));
+    }
+    if ![Bytes::new(), announcement.clone()].contains(&liveness.metadata()) {
+        return Err(NodeError::Configuration(
+            "the node already announces other metadata; give all its services the same `VERSION`, and do not \
+             call `Node::announce`"
+                .into(),
+        ));
+    }
+    node.refuse_old_announcements(versions::is_from_old_release);
+    node.announce(announcement)
+}
+
+/// What a replica keeps of its machine, before the group takes that. It is not generic, so that a service's crate
+/// does not compile the replica's tasks.
+struct Prepared {
+    own_version: u32,
+    active_version: watch::Receiver<u32>,
     applied: Arc<watch::Receiver<Slot>>,
-    topic_of: fn(&[u8]) -> Option<Topic>,
-) -> Local {
-    let Gate { group, liveness, published, .. } = gate.clone();
-    gate.clock.follow_date_at_once();
-    let _ = published.clock.set(gate.clock.clone());
-    tokio::spawn(gate.clone().raise_version());
-    tokio::spawn(gate.clone().settle_versions());
-    tokio::spawn(leading::run(gate.clone()));
-    tokio::spawn(key_monitor::run(gate.clone()));
-    tokio::spawn(local::attend(group.clone(), liveness, published.clone(), sender, applied));
-    Local::new(Intake::for_handle(gate.clone()), group, published, topic_of)
+    sender: Weak<watch::Sender<Slot>>,
+    published: Arc<Published>,
+    is_on_disk: bool,
+    can_limit_reads: bool,
+}
+
+impl Prepared {
+    fn new(node: &Node, origin: &Origin, machine: &mut Untyped) -> Result<Self, NodeError> {
+        announce(node, machine.service.version)?;
+        let prepared = Self {
+            own_version: machine.service.version,
+            active_version: machine.version.subscribe(),
+            applied: Arc::new(machine.applied.subscribe()),
+            sender: Arc::downgrade(&machine.applied),
+            published: machine.published.clone(),
+            is_on_disk: machine.persistent().is_some(),
+            can_limit_reads: machine.can_limit_reads(),
+        };
+        machine.share_quotas(node.result_quotas.clone());
+        if let Origin::Import { .. } = origin {
+            machine.prepare_bootstrap(node.liveness().wall_clock().as_millis() as u64)?;
+        }
+        Ok(prepared)
+    }
+
+    fn serve(
+        self,
+        node: &Node,
+        group: Group,
+        version_of: fn(&[u8]) -> Result<u32, String>,
+        topic_of: fn(&[u8]) -> Option<Topic>,
+    ) -> (Gate, Local) {
+        group.catch_up_before_stale_reads();
+        if self.is_on_disk && !planted::is(Bug::ShutdownWithoutCheckpoint) {
+            group.require_final_checkpoint();
+        }
+        if let Some(flag) = node.admits_clients.get() {
+            group.admit_requests_while(flag.clone());
+        }
+        let gate = Gate {
+            membership: group.membership(),
+            leader: group.leader(),
+            clock: node.clock(),
+            max_command_bytes: node.replica_config().max_command_bytes,
+            uses_threads: node.uses_threads(),
+            group: group.clone(),
+            liveness: node.liveness(),
+            published: self.published.clone(),
+            active_version: self.active_version,
+            own_version: self.own_version,
+            can_limit_reads: self.can_limit_reads,
+            version_of,
+        };
+        gate.clock.follow_date_at_once();
+        let _ = self.published.clock.set(gate.clock.clone());
+        spawn(gate.clone().raise_version());
+        spawn(gate.clone().settle_versions());
+        spawn(leading::run(gate.clone()));
+        spawn(key_monitor::run(gate.clone()));
+        spawn(local::attend(
+            group.clone(),
+            node.liveness(),
+            self.published.clone(),
+            self.sender,
+            self.applied,
+        ));
+        let local = Local::new(Intake::for_handle(gate.clone()), group, self.published, topic_of);
+        (gate, local)
+    }
 }
 
 /// A panic must not end the task that serves all calls of a client.

@@ -18,7 +18,10 @@ use super::{
     options::ClientOptions,
     queue::{Call, Queue},
 };
-use crate::{error::ProposeError, support::small_bytes::SmallBytes};
+use crate::{
+    error::ProposeError,
+    support::{small_bytes::SmallBytes, tasks::spawn},
+};
 
 /// A session for many concurrent calls. Clones share it.
 #[derive(Clone, Debug)]
@@ -40,7 +43,7 @@ impl Batcher {
         F: Future<Output = Result<Arc<dyn Link>, ProposeError>> + Send + 'static,
     {
         let queue = Arc::<Queue>::default();
-        tokio::spawn(Dispatcher::new(queue.clone(), options).run(connect));
+        spawn(Dispatcher::new(queue.clone(), options).run(connect));
         Self(Arc::new(Owner(queue)))
     }
 

@@ -1,6 +1,6 @@
 //! A group's metadata: one small file for each kind.
 
-use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use alloc::{sync::Arc, vec::Vec};
 use std::{
     fs::{self, File},
     io,
@@ -10,7 +10,7 @@ use std::{
 use super::{FileSnapshots, failed, lock};
 use crate::{
     snapshot::{Metadata, MetadataStore, SnapshotError},
-    support::directory,
+    support::{SmallMap, directory},
     types::GroupId,
 };
 
@@ -20,7 +20,7 @@ const MAX_OPEN_FILES: usize = 128;
 /// The evidence files of recently active groups. Each is written up to 20 times per second, and opening it costs
 /// several times as much as that write.
 #[derive(Debug, Default)]
-pub(super) struct OpenFiles(Mutex<BTreeMap<GroupId, Arc<File>>>);
+pub(super) struct OpenFiles(Mutex<SmallMap<GroupId, Arc<File>>>);
 
 impl OpenFiles {
     fn get(&self, group: GroupId) -> Option<Arc<File>> {
@@ -30,10 +30,9 @@ impl OpenFiles {
     fn insert(&self, group: GroupId, file: File) {
         let mut files = lock(&self.0);
         // Active groups write in turn, so the least recently used file would be the next one needed.
-        if files.len() >= MAX_OPEN_FILES
-            && let Some(any) = files.keys().nth(fastrand::usize(..files.len())).copied()
-        {
-            files.remove(&any);
+        if files.len() >= MAX_OPEN_FILES {
+            let any = files.keys().nth(fastrand::usize(..files.len())).copied();
+            files.retain(|group, _| Some(*group) != any);
         }
         files.insert(group, Arc::new(file));
     }

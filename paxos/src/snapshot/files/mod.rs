@@ -8,14 +8,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::ToString,
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{boxed::Box, collections::BTreeSet, format, string::ToString, sync::Arc, vec::Vec};
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, BufReader, Read, Seek, SeekFrom, Write},
@@ -35,6 +28,7 @@ use super::{
 };
 use crate::{
     state_machine::SnapshotSource,
+    support::SmallMap,
     types::{GroupId, Slot},
 };
 
@@ -68,7 +62,7 @@ pub struct FileSnapshots {
     keep: usize,
     disk: Disk,
     _lock: crate::support::directory::Lock,
-    groups: Mutex<BTreeMap<GroupId, Arc<GroupFiles>>>,
+    groups: Mutex<SmallMap<GroupId, Arc<GroupFiles>>>,
     evidence: metadata::OpenFiles,
     poisoned: OnceLock<String>,
 }

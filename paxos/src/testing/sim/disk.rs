@@ -7,6 +7,7 @@ use std::{
 
 use crate::{
     core::{DurableState, PersistId},
+    support::SmallMap,
     types::{Accepted, Ballot, ChosenMembership, GroupId, HardState, Membership, Slot, WriteOp},
 };
 
@@ -123,7 +124,7 @@ impl DiskState {
 
 /// The stored state of all groups on a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Contents(BTreeMap<GroupId, DiskState>);
+pub(super) struct Contents(SmallMap<GroupId, DiskState>);
 
 impl Contents {
     pub(super) fn group(&self, group: GroupId) -> &DiskState {

@@ -12,6 +12,7 @@ use crate::{
     core::{ChosenEntry, Command, Token, batch},
     recovery::poison::Skip,
     state_machine::ApplyCommand,
+    support::SmallMap,
     types::{Ballot, Entry, EntryKind, Incarnation, NodeId, ProposalId, Slot},
 };
 
@@ -76,13 +77,13 @@ pub(super) struct History {
     proposals: BTreeMap<Bytes, Proposals>,
     slots: Vec<Reference>,
     /// For each node, its latest incarnation in the log and the last sequence number of that incarnation.
-    origins: BTreeMap<NodeId, (Incarnation, u64)>,
-    last_of_origin: BTreeMap<(NodeId, Incarnation), (u64, Token)>,
+    origins: SmallMap<NodeId, (Incarnation, u64)>,
+    last_of_origin: SmallMap<(NodeId, Incarnation), (u64, Token)>,
     answered: u64,
     /// Earlier values of `answered`, each with a time by which it was reached.
     answered_by: Vec<(u64, u64)>,
     /// The highest position that each incarnation has shown to a client, except in stale reads.
-    answered_on: BTreeMap<(NodeId, Incarnation), u64>,
+    answered_on: SmallMap<(NodeId, Incarnation), u64>,
     duplicates: u64,
     /// The command that the group has agreed to skip.
     skip: Option<Skip>,

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     sessions::{Answer, Call, Command, Limits, SessionId, Sessions},
     state_machine::StateMachine,
+    support::SmallMap,
 };
 
 /// Clients that use [sessions](crate::sessions) on the machine of the [default workload](Checking). The
@@ -140,7 +141,7 @@ struct Seen {
 struct OneEffectOneAnswer {
     /// The number of commands that the inner machine has executed.
     effects: u64,
-    live: BTreeMap<SessionId, Seen>,
+    live: SmallMap<SessionId, Seen>,
     highest: SessionId,
 }
 

@@ -1,6 +1,6 @@
 //! Future events. Each actor of a run owns its own, so they end with it.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 /// The time of an event that never happens.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -8,23 +8,21 @@ pub(super) const NEVER: u64 = u64::MAX;
 /// Events ordered by time, then by the order in which they were scheduled.
 #[derive(Debug)]
 pub(super) struct Timers<E> {
-    events: BTreeMap<(u64, u64), E>,
-    scheduled: u64,
+    events: VecDeque<(u64, E)>,
     /// The time of the first event, cached because all actors are asked for it before every event.
     due: u64,
 }
 
 impl<E> Default for Timers<E> {
     fn default() -> Self {
-        Self { events: BTreeMap::new(), scheduled: 0, due: NEVER }
+        Self { events: VecDeque::new(), due: NEVER }
     }
 }
 
 impl<E> Timers<E> {
     pub(super) fn push(&mut self, at: u64, event: E) {
-        self.scheduled += 1;
         self.due = self.due.min(at);
-        self.events.insert((at, self.scheduled), event);
+        self.events.insert(self.events.partition_point(|(other, _)| *other <= at), (at, event));
     }
 
     pub(super) const fn due(&self) -> u64 {
@@ -32,25 +30,25 @@ impl<E> Timers<E> {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &E> {
-        self.events.values()
+        self.events.iter().map(|(_, event)| event)
     }
 
     pub(super) fn into_events(self) -> impl Iterator<Item = E> {
-        self.events.into_values()
+        self.events.into_iter().map(|(_, event)| event)
     }
 
     pub(super) fn pop(&mut self) -> Option<E> {
-        let (_, event) = self.events.pop_first()?;
+        let (_, event) = self.events.pop_front()?;
         self.update_due();
         Some(event)
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(&E) -> bool) {
-        self.events.retain(|_, event| keep(event));
+        self.events.retain(|(_, event)| keep(event));
         self.update_due();
     }
 
     fn update_due(&mut self) {
-        self.due = self.events.first_key_value().map_or(NEVER, |((at, _), _)| *at);
+        self.due = self.events.front().map_or(NEVER, |(at, _)| *at);
     }
 }

@@ -1,6 +1,6 @@
 //! A wrapper that injects faults into any storage.
 
-use std::{boxed::Box, collections::BTreeMap, io, ops::Range, time::Duration, vec::Vec};
+use std::{boxed::Box, io, ops::Range, time::Duration, vec::Vec};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use fastrand::Rng;
 
 use crate::{
     storage::{Recovered, Storage, StorageError, WriteBatch},
+    support::SmallMap,
     types::{Accepted, GroupId, Slot},
 };
 
@@ -51,7 +52,7 @@ pub enum Fault {
 pub struct FaultyStorage<S> {
     inner: S,
     calls: u64,
-    plan: BTreeMap<u64, Fault>,
+    plan: SmallMap<u64, Fault>,
     random: Option<RandomFaults>,
     held_back: Vec<WriteBatch>,
     failed: Option<StorageError>,
@@ -67,7 +68,7 @@ struct RandomFaults {
 impl<S: Storage> FaultyStorage<S> {
     /// A wrapper with no faults scheduled.
     pub fn new(inner: S) -> Self {
-        Self { inner, calls: 0, plan: BTreeMap::new(), random: None, held_back: Vec::new(), failed: None }
+        Self { inner, calls: 0, plan: SmallMap::new(), random: None, held_back: Vec::new(), failed: None }
     }
 
     /// Injects a fault into one call.

@@ -211,6 +211,10 @@ impl<'a> Fixture<'a> {
     /// Writes synced batches and compares the store with the model: immediately, after a crash, and after a
     /// close.
     async fn holds(&mut self, batches: impl IntoIterator<Item = Vec<WriteOp>>) -> Outcome<Model> {
+        self.holds_all(Vec::from_iter(batches)).await
+    }
+
+    async fn holds_all(&mut self, batches: Vec<Vec<WriteOp>>) -> Outcome<Model> {
         let mut model = Model::default();
         let mut opened = self.open().await?;
         for ops in batches {

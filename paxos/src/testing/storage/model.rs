@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, format, string::String, vec::Vec};
 
 use crate::{
     storage::{IndexEntry, Recovered, RecoveredGroup},
+    support::SmallMap,
     types::{Accepted, Ballot, Entry, GroupId, HardState, Slot, WriteOp},
 };
 
@@ -11,7 +12,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Model {
     /// Every group that has anything stored.
-    pub groups: BTreeMap<GroupId, ModelGroup>,
+    pub groups: SmallMap<GroupId, ModelGroup>,
 }
 
 /// The stored state of one group.

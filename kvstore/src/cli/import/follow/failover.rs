@@ -3,12 +3,10 @@
 //! After a failover, the old primary keeps its role for several seconds, and looks as if its writers had
 //! stopped. The only trace on it is that the promoted replica has disconnected.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use paxos::internal::SmallMap;
 
 use super::{
     event::Topology,
@@ -32,7 +30,7 @@ const MIN_REPLICAS_WARNING: &str = "this import counts as a replica for the sour
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observations {
     /// By address, every primary and replica, and when it last was one.
-    members: BTreeMap<String, (Url, Instant)>,
+    members: SmallMap<String, (Url, Instant)>,
     has_seen_sentinel: bool,
     counts_replicas: bool,
 }

@@ -8,8 +8,9 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kvstore_engine::ClusterVersion;
+use paxos::internal::tasks::spawn_blocking;
 use paxos_server::{admin::Report, internal::ClientOptions};
-use tokio::{sync::mpsc, task::spawn_blocking};
+use tokio::sync::mpsc;
 
 use super::{
     applier::Applier,
@@ -119,7 +120,8 @@ async fn cluster_version(client: &ClientOptions) -> Result<ClusterVersion> {
             return Ok(ClusterVersion::FIRST);
         }
     };
-    let report: Report = serde_json::from_str(&status.to_text()).context("malformed reply to KV.STATUS")?;
+    let report: Report =
+        serde_json::from_slice(status.to_text().as_bytes()).context("malformed reply to KV.STATUS")?;
     Ok(ClusterVersion(report.level))
 }
 

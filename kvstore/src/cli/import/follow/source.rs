@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, thread, time::Duration};
 
 use anyhow::{Result, anyhow, bail};
 use kvstore_engine::ClusterVersion;
-use tokio::{sync::mpsc, task::spawn_blocking};
+use paxos::internal::tasks::spawn_blocking;
+use tokio::sync::mpsc;
 
 use super::{
     decoder::{Decoder, Step},

@@ -1,13 +1,11 @@
 //! Checks a node's new peer address before it is written to the membership.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use futures_util::future::join_all;
-use paxos::{ClusterId, NodeId};
+use paxos::{
+    ClusterId, NodeId,
+    internal::{SmallSet, tasks::join_all},
+};
 use paxos_transports::tcp::Introduction;
 use tokio::time::{sleep, timeout};
 
@@ -111,13 +109,15 @@ impl NewAddress<'_> {
             tokio::join!(resolve(self.address), join_all(others().map(|(_, address)| resolve(address))));
         let mut others = others().zip(resolved);
         others
-            .find(|((_, address), resolved)| *address == self.address || !resolved.is_disjoint(&new))
+            .find(|((_, address), resolved)| {
+                *address == self.address || resolved.iter().any(|it| new.contains(it))
+            })
             .map(|((node, _), _)| *node)
     }
 }
 
 /// Empty if the address cannot be resolved.
-async fn resolve(address: &str) -> BTreeSet<SocketAddr> {
+async fn resolve(address: &str) -> SmallSet<SocketAddr> {
     let resolved = timeout(TIMEOUT, tokio::net::lookup_host(address)).await;
     let canonical = |socket: SocketAddr| SocketAddr::new(socket.ip().to_canonical(), socket.port());
     resolved.into_iter().flatten().flatten().map(canonical).collect()

@@ -1,10 +1,9 @@
 //! The alarms whose causes the server observes. The library raises the others.
 
-use std::collections::BTreeSet;
-
 use paxos::{
     Group, Node, NodeId,
     alarm::{AlarmKind, Severity},
+    internal::SmallSet,
 };
 
 use super::{context::Context, placement_report, report::AlarmReport, witnesses};
@@ -35,7 +34,7 @@ pub(super) fn list(local: &Context<'_>) -> Vec<AlarmReport> {
     let mut alarms: Vec<_> = local.groups.iter().flat_map(|group| group.alarms().list()).collect();
     if let Some(node) = local.consensus.upgrade() {
         // The node's health does not depend on a replica that is moving in or out, for which notices are routine.
-        let shown: BTreeSet<_> = local.groups.iter().map(Group::id).collect();
+        let shown: SmallSet<_> = local.groups.iter().map(Group::id).collect();
         let others = node.groups().into_iter().filter(|group| !shown.contains(&group.id()));
         alarms.extend(
             others
@@ -45,7 +44,7 @@ pub(super) fn list(local: &Context<'_>) -> Vec<AlarmReport> {
         alarms.extend(node.alarms().list());
     }
     // All groups wait for the same nodes.
-    let mut absent = BTreeSet::new();
+    let mut absent = SmallSet::new();
     alarms.retain(|alarm| !BOOTSTRAP_ALARMS.contains(&alarm.kind) || absent.insert((alarm.kind, alarm.peer)));
     alarms.into_iter().map(AlarmReport::from).collect()
 }
@@ -56,7 +55,7 @@ pub(super) fn awaited_members(groups: &[Group]) -> Option<String> {
         return Some(format!("it {text}"));
     }
     let alarms = groups.iter().flat_map(|group| group.alarms().list());
-    let absent: BTreeSet<_> =
+    let absent: SmallSet<_> =
         alarms.filter(|alarm| alarm.kind == AlarmKind::AbsentMember).filter_map(|alarm| alarm.peer).collect();
     let nodes: Vec<_> = absent.iter().map(|node| format!("node {node}")).collect();
     (!nodes.is_empty()).then(|| format!("it has no data yet, and waits for {}", nodes.join(" and ")))

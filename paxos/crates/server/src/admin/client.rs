@@ -1,13 +1,14 @@
 //! Administers a cluster from outside: retries, and the changes that take several requests.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
-use paxos::NodeId;
+use paxos::{
+    NodeId,
+    internal::{SmallMap, SmallSet, tasks::join_all},
+};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -182,7 +183,7 @@ impl Client {
                 || Failure::new(Exit::NoQuorum, format!("group {group}: no node that answers is in sync"));
             members.extend(newest.ok_or_else(unknown)?.members.clone());
         }
-        let members: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member)).collect();
+        let members: SmallMap<_, _> = members.into_iter().map(|member| (member.id, member)).collect();
         let (kept, leaving): (Vec<_>, Vec<_>) = members.into_values().partition(|member| member.id <= last);
         if kept.is_empty() {
             return Err(Failure::usage(format!(
@@ -223,9 +224,9 @@ impl Client {
     }
 
     fn other_members(&self, answers: &[Answer]) -> Vec<String> {
-        let known: BTreeSet<u64> = reports(answers).map(|report| report.node_id).collect();
+        let known: SmallSet<u64> = reports(answers).map(|report| report.node_id).collect();
         let members = reports(answers).flat_map(|report| &report.groups).flat_map(|group| &group.members);
-        let others: BTreeSet<String> = members
+        let others: SmallSet<String> = members
             .filter(|member| !known.contains(&member.id))
             .filter_map(|member| {
                 Some(self.protocol.with_address(self.endpoints.first()?, member.resp.as_ref()?))

@@ -1,9 +1,10 @@
 //! A node's report with its alarms and conditions as types.
 
-use std::{collections::BTreeMap, ops::Deref};
+use std::ops::Deref;
 
 use paxos::{
     alarm::{AlarmKind, Severity},
+    internal::SmallMap,
     node::Condition,
 };
 use serde::Deserialize as _;
@@ -14,7 +15,7 @@ pub(crate) struct Diagnosis<'a> {
     report: &'a Report,
     typed_alarms: &'a [AlarmReport],
     /// Those that the node has reported, and that this release knows.
-    conditions: BTreeMap<u32, Condition>,
+    conditions: SmallMap<u32, Condition>,
 }
 
 impl<'a> Diagnosis<'a> {

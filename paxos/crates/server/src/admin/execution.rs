@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use paxos::node::ClusterClock;
 use paxos::{Group, NodeId, Slot, node::Differences};
+use paxos::{internal::tasks::join_all, node::ClusterClock};
 use serde::Serialize;
 
 use super::{

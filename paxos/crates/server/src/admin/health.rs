@@ -1,9 +1,10 @@
 //! Derives the health of a cluster from its nodes' reports.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::cmp::Reverse;
 
 use paxos::{
     alarm::{AlarmKind, Severity},
+    internal::SmallMap,
     node::Condition,
 };
 use serde::{Deserialize, Serialize};
@@ -134,8 +135,8 @@ fn is_member(group: &GroupReport) -> bool {
 }
 
 /// For each group, the ID and the report of each member that answers.
-fn replicas_by_group<'a>(reports: &'a [Diagnosis<'_>]) -> BTreeMap<u32, Vec<(u64, &'a GroupReport)>> {
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
+fn replicas_by_group<'a>(reports: &'a [Diagnosis<'_>]) -> SmallMap<u32, Vec<(u64, &'a GroupReport)>> {
+    let mut groups = SmallMap::<_, Vec<_>>::new();
     for report in reports {
         for group in report.groups.iter().filter(|it| is_member(it)) {
             groups.entry(group.group).or_default().push((report.node_id, group));
@@ -202,7 +203,7 @@ struct Voters<'a> {
     /// Each answering node's ID and report.
     replicas: &'a [(u64, &'a GroupReport)],
     /// The condition of each of them.
-    conditions: BTreeMap<u64, Condition>,
+    conditions: SmallMap<u64, Condition>,
     newest: &'a GroupReport,
     all: usize,
     down: Vec<u64>,
@@ -250,7 +251,7 @@ impl<'a> Voters<'a> {
         let obstacles = replicas.iter().map(|(node, group)| Some((*node, obstacle(reports, *node, group)?)));
         let obstacles: Option<Vec<_>> = obstacles.collect();
         let unserved = obstacles.filter(|_| unreachable.is_empty()).and_then(|all| all.first().copied());
-        let conditions: BTreeMap<_, _> =
+        let conditions: SmallMap<_, _> =
             replicas.iter().map(|(node, group)| (*node, condition(reports, *node, group))).collect();
         let in_sync = conditions.iter().filter(|(node, _)| voters.contains(node) && !behind.contains(node));
         let standbys = in_sync.filter(|(_, it)| matches!(it, Condition::Standby { .. })).count();
@@ -278,7 +279,7 @@ impl<'a> Voters<'a> {
 
     /// What to do about those that are down. One that answers is running, and its condition has the advice.
     fn remedy(&self, conjunction: &str) -> String {
-        let mut steps = BTreeMap::<_, Vec<_>>::new();
+        let mut steps = SmallMap::<_, Vec<_>>::new();
         for voter in &self.down {
             steps.entry(self.advice(*voter)).or_default().push(*voter);
         }
@@ -485,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_before_the_last_release_is_refused_and_named_as_the_cause_of_an_outage() {
+    fn a_node_before_0_2_6_is_refused_and_named_as_the_cause_of_an_outage() {
         let mut all = three(None);
         let alarm = raise(&mut all[0], AlarmKind::PeerTooOld);
         assert!(check(&all[..1], Health::Down, "").ends_with(&format!("; on node 1, {alarm}")));

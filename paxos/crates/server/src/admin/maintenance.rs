@@ -9,8 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
-use paxos::{NodeId, internal::NodeExt as _};
+use paxos::{
+    NodeId,
+    internal::{NodeExt as _, tasks::join_all},
+};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -90,8 +92,8 @@ pub(crate) fn resume(consensus: &paxos::Node, data_dir: &Path) {
 }
 
 fn load<T: Default + DeserializeOwned>(file: &Path) -> T {
-    let parsed =
-        state_file::read(file).and_then(|text| Ok(text.map(|it| serde_json::from_str(&it)).transpose()?));
+    let parsed = state_file::read(file)
+        .and_then(|text| Ok(text.map(|it| serde_json::from_slice(it.as_bytes())).transpose()?));
     let parsed =
         parsed.inspect_err(|error| tracing::warn!(%error, "ignoring {}, which is damaged", file.display()));
     parsed.ok().flatten().unwrap_or_default()

@@ -6,9 +6,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::future::join_all;
 use paxos::{
-    Change, ChangeError, ChangeRejection, Group, Membership, NodeId, ReadError, Role, node::Condition,
+    Change, ChangeError, ChangeRejection, Group, Membership, NodeId, ReadError, Role,
+    internal::tasks::join_all, node::Condition,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};

@@ -3,7 +3,7 @@
 use std::{io::Write, path::Path, sync::Arc, time::Duration};
 
 use axum::{body::Body, http::Method};
-use paxos::{ClusterId, GroupId, NodeId, service::Handle, typed::Service};
+use paxos::{ClusterId, GroupId, NodeId, internal::tasks::spawn_blocking, service::Handle, typed::Service};
 use paxos_transports::{
     client,
     internal::{Key, Keyring},
@@ -179,7 +179,7 @@ impl Admin {
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<BackupHeader> {
         let (file, writer) = NewFile::create(file.as_ref())?;
         let header = self.download(writer).await?;
-        tokio::task::spawn_blocking(|| file.finish()).await.map_err(Failure::error)??;
+        spawn_blocking(|| file.finish()).await.map_err(Failure::error)??;
         Ok(header)
     }
 

@@ -1,6 +1,6 @@
 //! Finds the nodes that are stuck at a poison command, and skips it through one of them.
 
-use futures_util::future::join_all;
+use paxos::internal::tasks::join_all;
 
 use super::{client::Client, outcome::Outcome, poison::PoisonReport, request::Action};
 use crate::failure::{Exit, Failure, Result};

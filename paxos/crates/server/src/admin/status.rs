@@ -1,10 +1,9 @@
 //! Collects the parts of a node's report that concern replication.
 
-use futures_util::future::join_all;
 use paxos::{
     Group, Member, Role,
     core::{Standing, Status},
-    internal::GroupExt as _,
+    internal::{GroupExt as _, tasks::join_all},
     node::{Condition, GroupStatus, Obstacle, PoisonState},
 };
 

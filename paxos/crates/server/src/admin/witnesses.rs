@@ -1,9 +1,7 @@
 //! A witness takes no administrative requests. It announces its condition with its heartbeats, and the nodes
 //! with data report it.
 
-use std::collections::BTreeMap;
-
-use paxos::{Node, alarm::AlarmKind};
+use paxos::{Node, alarm::AlarmKind, internal::SmallMap};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -60,7 +58,7 @@ pub(crate) fn is_behind(reports: &[Diagnosis<'_>], witness: u64) -> bool {
 }
 
 /// Each witness's state, in the words of `status`.
-pub(crate) fn states(reports: &[Diagnosis<'_>]) -> BTreeMap<u64, &'static str> {
+pub(crate) fn states(reports: &[Diagnosis<'_>]) -> SmallMap<u64, &'static str> {
     let members = || {
         reports
             .iter()

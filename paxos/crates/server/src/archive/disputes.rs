@@ -7,9 +7,12 @@
 //! - The bases and digests that the replica has uploaded in the period prove nothing.
 //! - The group may have continued from its state, to which no replay leads. Only a later base or digest shows what it serves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use paxos::{GroupId, NodeId, Slot};
+use paxos::{
+    GroupId, NodeId, Slot,
+    internal::{SmallMap, SmallSet},
+};
 use serde::{Deserialize, Serialize};
 
 use super::object::{Kind, Object};
@@ -84,7 +87,7 @@ impl Disputes {
     pub(super) fn merge(&mut self, other: &Self) -> bool {
         let before = self.suspected.len() + self.cleared.len();
         // Of two copies of a suspicion, one may have learned of a later agreement. It sorts last, and remains.
-        let latest: BTreeMap<_, _> = self.suspected.union(&other.suspected).copied().collect();
+        let latest: SmallMap<_, _> = self.suspected.union(&other.suspected).copied().collect();
         self.suspected = latest.into_iter().collect();
         self.cleared.extend(&other.cleared);
         self.suspected.len() + self.cleared.len() > before
@@ -112,7 +115,7 @@ impl Disputes {
 
     /// The last suspicion of each replica that has not been cleared.
     pub(super) fn all_open(&self) -> BTreeSet<Mark> {
-        let nodes: BTreeSet<_> = self.suspected.iter().map(|(mark, _)| mark.node).collect();
+        let nodes: SmallSet<_> = self.suspected.iter().map(|(mark, _)| mark.node).collect();
         nodes.into_iter().filter_map(|node| self.open(node)).collect()
     }
 

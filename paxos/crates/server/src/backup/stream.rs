@@ -8,11 +8,10 @@ use std::{
 use axum::body::{Body, BodyDataStream};
 use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, stream};
-use paxos::SnapshotSource;
+use paxos::{SnapshotSource, internal::tasks::spawn_blocking};
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, mpsc},
-    task::spawn_blocking,
     time::timeout,
 };
 

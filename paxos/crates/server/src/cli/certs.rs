@@ -1,7 +1,6 @@
 //! `certs`: creates, renews and adds to a CA and certificates for testing TLS.
 
 use std::{
-    collections::BTreeSet,
     fs::{self, DirBuilder},
     io::Write as _,
     net::IpAddr,
@@ -13,6 +12,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use base64::prelude::*;
 use clap::Args;
+use paxos::internal::SmallSet;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType,
     ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
@@ -285,7 +285,7 @@ fn renew(program: Program, directory: &Path, days: u32) -> anyhow::Result<usize>
 }
 
 fn params(name: &str, hosts: &[String], days: u32) -> Result<CertificateParams, rcgen::Error> {
-    let hosts: BTreeSet<String> = hosts.iter().cloned().collect();
+    let hosts: SmallSet<String> = hosts.iter().cloned().collect();
     let mut params = CertificateParams::new(Vec::from_iter(hosts))?;
     params.distinguished_name.push(DnType::CommonName, name);
     // By default it would depend only on the key, which a renewal keeps.

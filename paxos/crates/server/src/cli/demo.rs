@@ -1,7 +1,6 @@
 //! `demo`: a local cluster of child processes that exit with this one.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{BufRead as _, Read as _, Seek as _, SeekFrom},
     net::TcpListener,
@@ -15,7 +14,10 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use async_trait::async_trait;
 use clap::Args;
-use paxos::NodeId;
+use paxos::{
+    NodeId,
+    internal::{SmallMap, SmallSet},
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     process::{Child, Command},
@@ -108,8 +110,8 @@ struct Session {
     protocol: Arc<dyn Protocol>,
     options: DemoOptions,
     directory: PathBuf,
-    children: BTreeMap<u16, Child>,
-    paused: BTreeSet<u16>,
+    children: SmallMap<u16, Child>,
+    paused: SmallSet<u16>,
     started: Instant,
     /// When a leader was last seen.
     leader_seen_at: Instant,
@@ -149,8 +151,8 @@ async fn supervise(mut options: DemoOptions, program: Box<dyn Demo>, protocol: A
         protocol,
         options,
         directory: directory.clone(),
-        children: BTreeMap::new(),
-        paused: BTreeSet::new(),
+        children: SmallMap::new(),
+        paused: SmallSet::new(),
         started: Instant::now(),
         leader_seen_at: Instant::now(),
         leader: None,

@@ -1,8 +1,8 @@
 //! `member diff`, `member adopt` and `member dismiss`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use paxos::{NodeId, node::Differences};
+use paxos::{NodeId, internal::SmallMap, node::Differences};
 use serde_json::json;
 
 use super::options::OutputFormat;
@@ -22,9 +22,9 @@ struct Replicas(Vec<(NodeId, Client)>);
 
 impl Replicas {
     /// Those of each selected group.
-    async fn find(client: &Client) -> Result<BTreeMap<u32, Self>> {
+    async fn find(client: &Client) -> Result<SmallMap<u32, Self>> {
         let cluster = client.whole_cluster().await;
-        let mut groups = BTreeMap::new();
+        let mut groups = SmallMap::new();
         let mut failure = None;
         for ((endpoint, node), (_, answer)) in cluster.each_node().zip(cluster.ask_all().await) {
             let Ok(report) = answer.map_err(|why| failure = Some(format!("{endpoint}: {why}"))) else {

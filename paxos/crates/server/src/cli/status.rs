@@ -1,14 +1,12 @@
 //! `status`: the health of a cluster and the state of each node.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    io::IsTerminal,
-    sync::Arc,
-    time::Duration,
-};
+use std::{cmp::Reverse, io::IsTerminal, sync::Arc, time::Duration};
 
-use paxos::{alarm::AlarmKind, node::Condition};
+use paxos::{
+    alarm::AlarmKind,
+    internal::{SmallMap, SmallSet},
+    node::Condition,
+};
 use serde_json::json;
 
 use super::options::{ClientOptions, OutputFormat};
@@ -65,7 +63,7 @@ fn failure(answers: &[Answer]) -> Option<String> {
 /// Two clusters may each look healthy, and accept writes that the other never sees.
 fn second_cluster(answers: &[Answer]) -> Option<String> {
     let nodes = || answers.iter().flat_map(|(_, answer)| answer);
-    let identities: BTreeSet<_> = nodes().flat_map(|node| &node.identity).collect();
+    let identities: SmallSet<_> = nodes().flat_map(|node| &node.identity).collect();
     let advice = "check --endpoints, and see 'Accidental bootstrap' in the recovery manual";
     (identities.len() > 1 || nodes().any(|node| node.has_rival))
         .then(|| format!("there is a second cluster, with its own data: {advice}"))
@@ -108,7 +106,7 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     notes.extend(
         current.and_then(|report| report.placement.as_ref()).map(|it| format!("placement: {}", it.summary())),
     );
-    let maintenance: BTreeMap<_, _> =
+    let maintenance: SmallMap<_, _> =
         answered.iter().flat_map(|report| &report.maintenance).flatten().collect();
     notes.extend(
         maintenance.iter().map(|(node, left)| format!("node {node} is in maintenance for {left} s more")),
@@ -190,7 +188,7 @@ fn is_removed(report: &Report) -> bool {
 /// Groups that are behind for the same reason share a line.
 fn problems(report: &Report) -> impl Iterator<Item = String> {
     let node = report.node_id;
-    let mut behind = BTreeMap::<_, Vec<_>>::new();
+    let mut behind = SmallMap::<_, Vec<_>>::new();
     for group in &report.groups {
         group.out_of_sync.iter().for_each(|why| behind.entry(why).or_default().push(group.group.to_string()));
     }
@@ -279,7 +277,7 @@ fn has_leaders(answers: &[Answer]) -> bool {
         return reports(answers).any(|report| report.groups.iter().all(|group| group.leader.is_some()));
     };
     let led = reports(answers).flat_map(|report| &report.groups).filter(|group| group.leader.is_some());
-    led.map(|group| group.group).collect::<BTreeSet<_>>().len() >= placement.group_count
+    led.map(|group| group.group).collect::<SmallSet<_>>().len() >= placement.group_count
 }
 
 fn to_json((endpoint, report): &Answer) -> serde_json::Value {
@@ -358,7 +356,7 @@ fn archive_summary(nodes: &[&Report]) -> Option<String> {
     }
     let mut led: Vec<_> = archives().flat_map(|archive| &archive.groups).filter(|it| it.slot > 0).collect();
     led.sort_by_key(|it| it.slot);
-    let led: BTreeMap<_, _> = led.into_iter().map(|it| (it.group, it)).collect();
+    let led: SmallMap<_, _> = led.into_iter().map(|it| (it.group, it)).collect();
     // The nodes that have answered may lack some groups.
     let all: Vec<_> = match archives().find_map(|archive| archive.covers) {
         Some([first, last]) => (first..=last.min(u16::MAX.into())).collect(),

@@ -5,6 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use paxos::internal::tasks::spawn_blocking;
+
 use super::options::{ClientOptions, OutputFormat};
 use crate::{
     admin::{Action, Outcome, Protocol, client::exit_status},
@@ -52,7 +54,7 @@ async fn confirm(millis: u64) -> Result<()> {
          be undone. Step? [y/N]",
         length(millis)
     );
-    let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await;
+    let answer = spawn_blocking(|| io::stdin().lines().next()).await;
     match answer {
         Ok(Some(Ok(line))) if ["y", "yes"].contains(&&*line.trim().to_lowercase()) => Ok(()),
         _ => Err(Failure::error("the step was not confirmed, so nothing has changed")),

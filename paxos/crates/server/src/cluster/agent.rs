@@ -3,12 +3,15 @@
 //! It stores nothing: a new leader starts its observations over, which can only delay a step. Every change is
 //! conditional on the version that it was planned for, and is never forced.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use futures_util::future::join_all;
 use paxos::{
     ClusterId, Group, Member, Membership, NodeId, Role,
-    internal::voters::{self as planner, Health, Observed, Observer, Plan, Policy, Step},
+    internal::{
+        SmallMap,
+        tasks::join_all,
+        voters::{self as planner, Health, Observed, Observer, Plan, Policy, Step},
+    },
     storage::Owner,
 };
 use tokio::time::{Instant, sleep};
@@ -23,9 +26,9 @@ const ZONE_LIFETIME: Duration = Duration::from_mins(1);
 struct Agent<'a> {
     setup: &'a Setup,
     cluster: ClusterId,
-    healths: BTreeMap<NodeId, Health>,
+    healths: SmallMap<NodeId, Health>,
     /// Of the members that are up, with the time when it was asked for.
-    zones: BTreeMap<NodeId, (String, Instant)>,
+    zones: SmallMap<NodeId, (String, Instant)>,
 }
 
 /// Returns only if automatic membership is off, or there are no `groups`.
@@ -35,7 +38,7 @@ pub(super) async fn run(setup: &Setup, LocalNode { context: local, .. }: &LocalN
     let (Some(voters), [first, others @ ..]) = (automatic.voters, groups) else { return };
     let policy = Policy { voters: voters.into(), replace_after: automatic.replace_after };
     let mut agent =
-        Agent { setup, cluster: local.owner.cluster, healths: BTreeMap::new(), zones: BTreeMap::new() };
+        Agent { setup, cluster: local.owner.cluster, healths: SmallMap::new(), zones: SmallMap::new() };
     let mut observer = Observer::default();
     loop {
         sleep(INTERVAL).await;

@@ -3,9 +3,9 @@
 //! Only node 1 bootstraps, and only with the nodes 1 to N, all of which must answer that they are empty. An
 //! incomplete list of peers can therefore delay a bootstrap, but cannot cause a second one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use paxos::{ClusterId, storage::Owner};
+use paxos::{ClusterId, internal::SmallSet, storage::Owner};
 
 use crate::introduction::{Candidate, Introduction};
 
@@ -34,7 +34,7 @@ impl Census {
 
     /// `expected` is the number of initial members, if a bootstrap is permitted.
     pub(super) fn decide(&self, id: u64, token: u64, expected: Option<u8>) -> Decision<'_> {
-        if self.running().map(|(cluster, _)| cluster.0).collect::<BTreeSet<_>>().len() > 1 {
+        if self.running().map(|(cluster, _)| cluster.0).collect::<SmallSet<_>>().len() > 1 {
             return Decision::Wait("one of several clusters with this name to be stopped".into());
         }
         let is_counted = |by: &Introduction| by.initial.get(&id).is_some_and(|own| own.token == token);
@@ -58,7 +58,7 @@ impl Census {
         if let Some(node) = &self.silent {
             return Err(format!("the node at {node} and may hold the cluster's data"));
         }
-        if self.answers.iter().map(|(_, it)| it.groups).collect::<BTreeSet<_>>().len() > 1 {
+        if self.answers.iter().map(|(_, it)| it.groups).collect::<SmallSet<_>>().len() > 1 {
             return Err("all nodes to have the same --groups".into());
         }
         let candidate = |id: u64| {

@@ -1,9 +1,14 @@
 //! Finds other nodes by asking peer addresses for their introduction.
 
-use std::{collections::BTreeSet, io::ErrorKind::TimedOut, net::SocketAddr, time::Duration};
+use std::{io::ErrorKind::TimedOut, net::SocketAddr, time::Duration};
 
-use futures_util::future::{join_all, try_join_all};
-use paxos::{ClusterId, NodeId, storage::Owner, transport::Peer};
+use futures_util::future::try_join_all;
+use paxos::{
+    ClusterId, NodeId,
+    internal::{SmallSet, tasks::join_all},
+    storage::Owner,
+    transport::Peer,
+};
 
 use super::setup::Setup;
 use crate::{
@@ -90,7 +95,7 @@ pub(super) async fn first_suitable(
     Err(SeedErrors(errors))
 }
 
-async fn resolve(seeds: &[String]) -> BTreeSet<String> {
+async fn resolve(seeds: &[String]) -> SmallSet<String> {
     let resolve = |seed| async move {
         let resolved = tokio::net::lookup_host(seed).await;
         let resolved = resolved.inspect_err(|error| tracing::debug!(seed, %error, "cannot resolve a seed"));
@@ -101,7 +106,7 @@ async fn resolve(seeds: &[String]) -> BTreeSet<String> {
 }
 
 /// The name of a single address stays a name, for which its certificate may be valid.
-fn targets(seed: &str, addresses: &BTreeSet<SocketAddr>) -> Vec<String> {
+fn targets(seed: &str, addresses: &SmallSet<SocketAddr>) -> Vec<String> {
     if addresses.len() == 1 { vec![seed.into()] } else { addresses.iter().map(ToString::to_string).collect() }
 }
 
@@ -112,7 +117,7 @@ pub(super) async fn survey(program: Program, prober: &Prober, seeds: &[String]) 
         let answer = ask(program, prober, &address).await;
         (address, answer)
     };
-    join_all(addresses.collect::<BTreeSet<_>>().into_iter().map(ask)).await
+    join_all(addresses.collect::<SmallSet<_>>().into_iter().map(ask)).await
 }
 
 /// The other nodes of this cluster behind `seeds`. A name may resolve to many addresses, and to different

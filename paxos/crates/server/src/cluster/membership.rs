@@ -2,8 +2,7 @@
 
 use std::{collections::BTreeSet, future::pending, sync::Arc};
 
-use futures_util::future::join_all;
-use paxos::{NodeId, node::Group, storage::Owner};
+use paxos::{NodeId, internal::tasks::join_all, node::Group, storage::Owner};
 
 use super::{
     agent,

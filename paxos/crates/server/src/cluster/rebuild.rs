@@ -5,8 +5,11 @@
 
 use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
-use futures_util::future::join_all;
-use paxos::{ClusterId, Group, Member, NodeId, internal::directory, storage::Owner};
+use paxos::{
+    ClusterId, Group, Member, NodeId,
+    internal::{SmallMap, directory, tasks::join_all},
+    storage::Owner,
+};
 use tokio::time::sleep;
 
 use super::{
@@ -77,7 +80,7 @@ pub(super) async fn wait_until_due(
 }
 
 /// The other members with data of any of `groups`.
-fn others(groups: &[Group]) -> BTreeMap<NodeId, String> {
+fn others(groups: &[Group]) -> SmallMap<NodeId, String> {
     let of = |group: &Group| {
         let own = group.node();
         let members = group.membership().borrow().members.clone();

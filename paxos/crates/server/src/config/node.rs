@@ -1,12 +1,11 @@
 //! The settings that every node has, and their validation.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use paxos::plugins::{Plugins, StoragePlugin};
+use paxos::{
+    internal::SmallSet,
+    plugins::{Plugins, StoragePlugin},
+};
 use paxos_backends::Backend;
 
 use super::{Automatic, MAX_INITIAL_MEMBERS};
@@ -260,7 +259,7 @@ fn check_distinct(
     flag: &'static str,
     mut names: impl Iterator<Item = &'static str>,
 ) -> Result<(), ConfigError> {
-    let mut seen = BTreeSet::new();
+    let mut seen = SmallSet::new();
     names
         .find(|name| !seen.insert(*name))
         .map_or(Ok(()), |name| Err(ConfigError::DuplicatePlugin(flag, name)))

@@ -1,17 +1,16 @@
 //! The responses of the routes that every program has.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-    time::Duration,
-};
+use std::{fmt::Write as _, time::Duration};
 
 use axum::{
     http::{StatusCode, header},
     response::{Html, IntoResponse as _, Response},
 };
-use futures_util::future::join_all;
-use paxos::{GroupId, NodeId, alarm::AlarmKind};
+use paxos::{
+    GroupId, NodeId,
+    alarm::AlarmKind,
+    internal::{SmallMap, SmallSet, tasks::join_all},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -74,14 +73,14 @@ pub(crate) fn page(program: Program, script: &str) -> Html<String> {
 }
 
 /// `/cluster`: the cluster's health and each node's report, to which the program adds `usage` and `history`.
-pub(crate) async fn overview<F: Future<Output = Result<Report, String>>>(
+pub(crate) async fn overview<F: Future<Output = Result<Report, String>> + Send>(
     program: Program,
     own: Report,
-    fetch: impl Fn(NodeId, Duration) -> F,
+    fetch: impl Fn(NodeId, Duration) -> F + Sync,
 ) -> Value {
     let asked = own.node_id;
     let members = own.groups.iter().flat_map(|group| &group.members);
-    let others: BTreeSet<u64> = members
+    let others: SmallSet<u64> = members
         .filter(|member| !member.is_witness())
         .map(|member| member.id)
         .filter(|id| *id != asked)
@@ -97,7 +96,7 @@ pub(crate) async fn overview<F: Future<Output = Result<Report, String>>>(
         }
     };
     let fetched = join_all(others.iter().copied().map(fetch)).await;
-    let nodes: BTreeMap<u64, Result<Report, String>> =
+    let nodes: SmallMap<u64, Result<Report, String>> =
         others.into_iter().zip(fetched).chain([(asked, Ok(own))]).collect();
     let reports: Vec<_> = nodes.values().flatten().map(Diagnosis::of).collect();
     let verdict = Verdict::of_nodes(program, &reports);

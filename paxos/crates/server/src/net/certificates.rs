@@ -1,7 +1,6 @@
 //! Certificates loaded from PEM files.
 
 use std::{
-    collections::BTreeMap,
     io,
     ops::Range,
     path::PathBuf,
@@ -9,7 +8,7 @@ use std::{
     time::SystemTime,
 };
 
-use paxos::alarm::AlarmKind;
+use paxos::{alarm::AlarmKind, internal::SmallMap};
 use paxos_transports::{
     client::{ClientConfig, ServerConfig},
     internal::Renewal as _,
@@ -23,7 +22,7 @@ pub type CertificateError = paxos_transports::tls::TlsError;
 
 /// A certificate with its private key, and the CAs to trust. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Certificates(Credentials, Arc<Mutex<BTreeMap<AlarmKind, String>>>);
+pub struct Certificates(Credentials, Arc<Mutex<SmallMap<AlarmKind, String>>>);
 
 impl Certificates {
     /// Reads a certificate and its key, the CAs to trust, or both.
@@ -38,7 +37,7 @@ impl Certificates {
 
 impl Certificates {
     /// Why the files are not in use, and why peers reject the certificate that is.
-    pub(super) fn problems(&self) -> &Mutex<BTreeMap<AlarmKind, String>> {
+    pub(super) fn problems(&self) -> &Mutex<SmallMap<AlarmKind, String>> {
         &self.1
     }
 

@@ -1,10 +1,8 @@
 //! Replaces `certificates.rs` when the `tls` feature is off.
 
-use std::{
-    collections::BTreeMap, convert::Infallible, io, ops::Range, path::PathBuf, sync::Mutex, time::SystemTime,
-};
+use std::{convert::Infallible, io, ops::Range, path::PathBuf, sync::Mutex, time::SystemTime};
 
-use paxos::alarm::AlarmKind;
+use paxos::{alarm::AlarmKind, internal::SmallMap};
 use paxos_transports::{
     client::{ClientConfig, ServerConfig},
     tcp::{Security, Stream},
@@ -29,7 +27,7 @@ impl Certificates {
 
 impl Certificates {
     /// Why the files are not in use, and why peers reject the certificate that is.
-    pub(super) fn problems(&self) -> &Mutex<BTreeMap<AlarmKind, String>> {
+    pub(super) fn problems(&self) -> &Mutex<SmallMap<AlarmKind, String>> {
         match self.0 {}
     }
 

@@ -1,7 +1,6 @@
 //! The TLS state of a running node: certificate reloading, alarms and metrics.
 
 use std::{
-    collections::BTreeMap,
     io,
     ops::Range,
     sync::{MutexGuard, PoisonError},
@@ -11,11 +10,11 @@ use std::{
 use paxos::{
     NodeId,
     alarm::AlarmKind,
+    internal::{SmallMap, tasks::spawn_blocking},
     metrics::{Exposition, Kind},
 };
 use tokio::{
     signal::unix::{SignalKind, signal},
-    task::spawn_blocking,
     time::sleep,
 };
 
@@ -82,7 +81,7 @@ impl Certificates {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         let mut refusal = None;
         let mut broken_link = None;
-        let mut objectors = BTreeMap::new();
+        let mut objectors = SmallMap::new();
         loop {
             let rejected = self.defect().map(|text| (AlarmKind::CertificateRejected, text));
             let link = rejected.or(broken_link.map(|text| (AlarmKind::HandshakeFails, text)));
@@ -108,7 +107,7 @@ impl Certificates {
     async fn renew<F: Future<Output = Vec<FailedProbe>>>(
         &self,
         probe: impl Fn(Self) -> F,
-        objectors: &mut BTreeMap<NodeId, String>,
+        objectors: &mut SmallMap<NodeId, String>,
     ) -> Result<(), String> {
         const UNUSED: &str = "the new TLS certificate is not in use";
         let certificates = self.clone();
@@ -124,7 +123,8 @@ impl Certificates {
             let failed = probe(candidate.clone()).await;
             let objections = failed.iter().filter(|it| it.accepts_current);
             objectors.extend(objections.map(|it| (it.node, it.error.to_string())));
-            let Some((node, error)) = failed.iter().find_map(|it| objectors.get_key_value(&it.node)) else {
+            let Some((node, error)) = failed.iter().find_map(|it| Some((it.node, objectors.get(&it.node)?)))
+            else {
                 self.adopt(candidate);
                 return outcome.inspect(|()| tracing::info!("new TLS certificates are in use"));
             };
@@ -144,7 +144,7 @@ impl Certificates {
     }
 
     /// Problems that need an operator's attention.
-    pub(crate) fn alarms(&self) -> BTreeMap<AlarmKind, String> {
+    pub(crate) fn alarms(&self) -> SmallMap<AlarmKind, String> {
         let now = SystemTime::now();
         let own = expiry_alarm(now, &self.validity_periods(), MIN_VALIDITY).map(|when| {
             (AlarmKind::CertificateExpires, format!("the TLS certificate chain in --tls-cert {when}"))
@@ -154,7 +154,7 @@ impl Certificates {
         self.lock_problems().clone().into_iter().chain(own).chain(authority).collect()
     }
 
-    fn lock_problems(&self) -> MutexGuard<'_, BTreeMap<AlarmKind, String>> {
+    fn lock_problems(&self) -> MutexGuard<'_, SmallMap<AlarmKind, String>> {
         self.problems().lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

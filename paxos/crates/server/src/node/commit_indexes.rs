@@ -4,8 +4,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use axum::http::Method;
-use futures_util::future::join_all;
-use paxos::{Group, GroupId, Slot, internal::GroupExt as _};
+use paxos::{
+    Group, GroupId, Slot,
+    internal::{GroupExt as _, tasks::join_all},
+};
 
 use crate::admin::{LocalNode, View, from_json};
 

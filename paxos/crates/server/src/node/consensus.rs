@@ -2,11 +2,10 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
 use paxos::{
     Group, MemorySnapshots, Node, SnapshotStore, Storage, StorageError, Transport,
     core::{Config, Lease},
-    internal::distort_monotonic_clock,
+    internal::{distort_monotonic_clock, tasks::join_all},
     storage::Owner,
 };
 

@@ -2,8 +2,10 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use futures_util::future::{OptionFuture, join_all};
-use paxos::{Group, GroupId, metrics::HistogramSnapshot, node::PeerHealth, storage::Owner};
+use futures_util::future::OptionFuture;
+use paxos::{
+    Group, GroupId, internal::tasks::join_all, metrics::HistogramSnapshot, node::PeerHealth, storage::Owner,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{

@@ -4,8 +4,7 @@
 
 use std::{io, time::Duration};
 
-use futures_util::future::join_all;
-use paxos::node::PeerHealth;
+use paxos::{internal::tasks::join_all, node::PeerHealth};
 
 use crate::{
     admin::LocalNode,

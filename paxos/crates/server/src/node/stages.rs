@@ -9,7 +9,7 @@ use std::{
 
 use paxos::{
     Member, Node, NodeId, SnapshotStore,
-    internal::service::end_watches,
+    internal::{service::end_watches, tasks::spawn},
     placement::{self, Home, Placement},
     service::{Origin, Replica},
     storage::Owner,
@@ -147,7 +147,7 @@ impl Starting {
         let replica = replica.clone();
         let clients = self.clients.clone();
         let mut state = self.local.context.state.watch();
-        tokio::spawn(async move {
+        spawn(async move {
             let serves = |it: &NodeState| {
                 it.admits_clients() && matches!(it.stage, Stage::Joining { .. } | Stage::Serving)
             };

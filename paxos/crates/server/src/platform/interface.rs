@@ -1,6 +1,7 @@
 //! The interface between a node and its machine.
 
 use std::{
+    any::Any,
     fmt::Debug,
     io,
     net::SocketAddr,
@@ -133,12 +134,20 @@ pub trait Platform: Debug + Send + Sync + RefUnwindSafe {
     ) -> BoxFuture<'a, io::Result<Answer>>;
 }
 
+type Erased = Box<dyn Any + Send>;
+
 impl dyn Platform {
     /// Runs `job` where it may block. Fails if it panics.
     pub async fn blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
+        let result = self.erased(Box::new(|| Box::new(job()))).await?;
+        Ok(*result.downcast().expect("the job returns a `T`"))
+    }
+
+    /// Not generic, so that it is compiled once.
+    async fn erased(&self, job: Box<dyn FnOnce() -> Erased + Send>) -> Result<Erased, JoinError> {
         let (sender, result) = oneshot::channel();
         self.offload(Box::new(move || drop(sender.send(job())))).await?;
         Ok(result.await.expect("a job that has returned has sent its result"))

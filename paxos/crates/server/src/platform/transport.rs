@@ -37,7 +37,7 @@ pub(super) async fn who_is_at(
     limit: Duration,
 ) -> io::Result<Answer> {
     let text = ask(plugin, address, limit).await?.ok_or(io::ErrorKind::TimedOut)?;
-    let Envelope { cluster, node, run, text } = serde_json::from_str(&text)?;
+    let Envelope { cluster, node, run, text } = serde_json::from_slice(text.as_bytes())?;
     Ok(Answer { introduction: Introduction { cluster, node, text }, run: Some(Run::Plugin(run)) })
 }
 

@@ -5,7 +5,10 @@ use std::{path::Path, sync::Arc};
 use anyhow::ensure;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use paxos::{internal::GroupExt as _, service::Origin};
+use paxos::{
+    internal::{GroupExt as _, tasks::spawn},
+    service::Origin,
+};
 use paxos_transports::internal::Keyed as _;
 
 use super::{
@@ -145,7 +148,7 @@ fn start_shards(starting: &Starting, data: DataDir, open: Open<()>) -> BoxFuture
 
 fn end_watches_when(draining: Draining, replica: &Arc<dyn Serving>) {
     let replica = Arc::downgrade(replica);
-    tokio::spawn(async move {
+    spawn(async move {
         draining.wait().await;
         if let Some(replica) = replica.upgrade() {
             replica.end_watches();

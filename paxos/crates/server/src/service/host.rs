@@ -1,7 +1,6 @@
 //! Opens and deletes this node's shards when placement moves them.
 
 use std::{
-    collections::BTreeMap,
     io,
     path::Path,
     sync::{
@@ -13,12 +12,11 @@ use std::{
 use async_trait::async_trait;
 use paxos::{
     GroupId, Node,
-    internal::directory,
+    internal::{SmallMap, directory, tasks::spawn_blocking},
     placement::{self, HostError},
     service::Origin,
 };
 use paxos_transports::client;
-use tokio::task::spawn_blocking;
 
 use super::{
     directory::DataDir,
@@ -49,7 +47,7 @@ pub(super) struct Host {
     open: Open<()>,
     clients: client::Server,
     resets_time: bool,
-    shards: Arc<Mutex<BTreeMap<GroupId, Shard>>>,
+    shards: Arc<Mutex<SmallMap<GroupId, Shard>>>,
 }
 
 impl Host {
@@ -64,7 +62,7 @@ impl Host {
         }
     }
 
-    fn shards(&self) -> MutexGuard<'_, BTreeMap<GroupId, Shard>> {
+    fn shards(&self) -> MutexGuard<'_, SmallMap<GroupId, Shard>> {
         self.shards.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -8,10 +8,10 @@ use std::{
 use anyhow::{Result, bail};
 use paxos::{
     Group, GroupId, SnapshotSource, StateMachine,
-    internal::{GroupExt as _, subscription::replay_before_failure},
+    internal::{GroupExt as _, subscription::replay_before_failure, tasks::spawn_blocking},
     node::{Poison, PoisonState},
 };
-use tokio::{runtime::Handle, task::spawn_blocking};
+use tokio::runtime::Handle;
 
 use super::state::Frozen;
 

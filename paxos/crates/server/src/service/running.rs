@@ -1,9 +1,6 @@
 //! A service that runs: its status, its metrics, and the routes that only it has.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use async_trait::async_trait;
 use axum::{
@@ -15,6 +12,7 @@ use axum::{
 };
 use paxos::{
     Group, GroupId,
+    internal::SmallMap,
     metrics::{Exposition, Kind},
     placement::{Map, Placement},
 };
@@ -162,7 +160,7 @@ impl Running for RunningService {
     }
 
     async fn metrics(&self, to: &mut Exposition) {
-        let mut gauges = BTreeMap::<_, u64>::new();
+        let mut gauges = SmallMap::<_, u64>::new();
         let free = self.local.context.observations.borrow().disk.0;
         let own = [
             (

@@ -8,7 +8,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use paxos::{GroupId, Node, NodeError, StateMachine, alarm::AlarmKind, service::Origin};
+use paxos::{
+    GroupId, Node, NodeError, StateMachine, alarm::AlarmKind, internal::tasks::spawn, service::Origin,
+};
 use tokio::time::timeout;
 
 use super::state::{Open, Opened, Serving};
@@ -64,7 +66,7 @@ impl<R> Opened<R> for Replacement<R> {
             self.kept.display()
         );
         group.alarms().set(AlarmKind::StateSetAside, Some(text));
-        tokio::spawn(async move {
+        spawn(async move {
             if timeout(SHOWN, group.wait_halted()).await.is_err() {
                 group.alarms().set(AlarmKind::StateSetAside, None);
             }

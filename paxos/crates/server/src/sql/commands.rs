@@ -1,7 +1,6 @@
 //! The subcommand `sql`.
 
 use std::{
-    collections::BTreeSet,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -9,7 +8,7 @@ use std::{
 use anyhow::Context as _;
 use axum::http::Method;
 use clap::Subcommand;
-use paxos::GroupId;
+use paxos::{GroupId, internal::SmallSet};
 use paxos_backends::sql::{self, Options, SqlService};
 
 use crate::{
@@ -161,7 +160,7 @@ async fn compare(admin: &Admin) -> Result<()> {
         };
         let targets = members.into_iter().map(target).collect::<Result<Vec<_>>>()?;
         start_comparison(admin, &targets).await?;
-        if BTreeSet::from_iter(on_each(admin, &targets, "fingerprint").await?).len() > 1 {
+        if SmallSet::from_iter(on_each(admin, &targets, "fingerprint").await?).len() > 1 {
             return Err(Failure::error(
                 "the results differ; a node that differs from the majority repairs itself, and 'member diff' shows the rows",
             ));

@@ -1,5 +1,6 @@
 //! The Tokio runtime of a subcommand.
 
+use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 
 use crate::failure::{Failure, Result};
@@ -11,6 +12,11 @@ pub fn block_on(work: impl Future<Output = Result>) -> Result {
 
 /// One thread is best on few cores, where hand-offs between threads cost more than they gain.
 pub(crate) fn block_on_threads(name: &str, threads: usize, work: impl Future<Output = Result>) -> Result {
+    run(name, threads, Box::pin(work))
+}
+
+/// Not generic, so that the runtime is compiled once.
+fn run(name: &str, threads: usize, work: LocalBoxFuture<'_, Result>) -> Result {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     super::arenas::limit_to_cores();
     let mut runtime = if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };

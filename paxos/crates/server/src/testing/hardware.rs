@@ -1,7 +1,6 @@
 //! The disks and the network of a test cluster: plug-ins where there are any, and otherwise memory.
 
 use std::{
-    collections::BTreeMap,
     fs,
     net::TcpListener,
     path::{Path, PathBuf},
@@ -10,6 +9,7 @@ use std::{
 use paxos::{
     ClusterId, MemorySnapshots, NodeId, SnapshotError, SnapshotStore, Storage, StorageError, Transport,
     TransportError,
+    internal::SmallMap,
     plugins::{Plugins, SnapshotPlugin, StoragePlugin, TransportPlugin},
     storage::Owner,
 };
@@ -22,7 +22,7 @@ const KEPT_SNAPSHOTS: usize = 2;
 pub(super) struct Hardware {
     plugins: Plugins,
     network: Network,
-    machines: BTreeMap<u64, Machine>,
+    machines: SmallMap<u64, Machine>,
     directory: TempDir,
 }
 

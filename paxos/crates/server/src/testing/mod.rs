@@ -37,6 +37,7 @@
 mod cluster;
 mod final_check;
 mod hardware;
+mod nodes;
 mod ports;
 #[cfg(feature = "sql")]
 mod sql_workload;

@@ -1,12 +1,12 @@
 //! Connects the clients of a test cluster to its nodes, through pipes instead of TCP.
 
 use std::{
-    collections::BTreeMap,
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use paxos::{ClusterId, service::Replica, typed::Service};
+use futures_util::FutureExt as _;
+use paxos::{ClusterId, internal::SmallMap, service::Replica, typed::Service};
 use paxos_transports::{
     client::{ClientConfig, Server, ServerConfig},
     internal::{pipe_server, serve_pipe, with_pipes},
@@ -23,10 +23,10 @@ type Port = (Server, JoinSet<()>);
 
 /// By address. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Ports(Arc<Mutex<BTreeMap<String, Port>>>);
+pub(super) struct Ports(Arc<Mutex<SmallMap<String, Port>>>);
 
 impl Ports {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Port>> {
+    fn all(&self) -> MutexGuard<'_, SmallMap<String, Port>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -52,7 +52,7 @@ impl Ports {
             let (server, connections) = ports.get_mut(address).ok_or(io::ErrorKind::ConnectionRefused)?;
             let (client, node) = duplex(PIPE_BYTES);
             while connections.try_join_next().is_some() {}
-            connections.spawn(serve_pipe(server.clone(), CLUSTER, node));
+            connections.spawn(serve_pipe(server.clone(), CLUSTER, node).boxed());
             Ok(client)
         })
     }

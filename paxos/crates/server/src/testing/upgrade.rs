@@ -1,7 +1,6 @@
 //! Takes two releases of a service through a rolling upgrade.
 
 use std::{
-    collections::BTreeSet,
     fmt, io,
     panic::AssertUnwindSafe,
     path::Path,
@@ -12,7 +11,7 @@ use std::{
 use futures_util::{FutureExt as _, future::BoxFuture};
 use paxos::{
     Group, NodeId, Slot, StateMachine,
-    internal::{GroupExt as _, digests, service::timer, testing::strict_digest},
+    internal::{GroupExt as _, SmallSet, digests, service::timer, testing::strict_digest},
     node::Config,
     plugins::Plugins,
     service::{Error, Handle, Machine, Replica},
@@ -21,7 +20,10 @@ use paxos::{
 
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Cluster, NODES, Open};
+use super::{
+    cluster::{Cluster, Open},
+    nodes::{NODES, Nodes},
+};
 
 /// A node that has missed this many commands, one per slot, needs a snapshot.
 const MIN_COMMANDS: usize = 8;
@@ -103,20 +105,15 @@ impl<S: Service> Release<S> {
         self
     }
 
-    async fn restart(&self, cluster: &mut Cluster<impl Service>, node: u64) -> Checked<Replica<S>> {
-        let started = AssertUnwindSafe(cluster.restart_with(node, &*self.open)).catch_unwind().await;
+    async fn restart(&self, cluster: &mut Nodes, node: u64) -> Checked<Replica<S>> {
+        let started = AssertUnwindSafe(cluster.restart(node, &*self.open)).catch_unwind().await;
         let replica = started.map_err(|panic| panic.downcast_ref::<String>().cloned().unwrap_or_default())?;
         self.compare(cluster).await.map(|()| replica)
     }
 
     /// Restarts `node` with this release, from a snapshot of its own. Then it leads, and sends the commands that need at most
     /// `version`.
-    async fn start(
-        &self,
-        cluster: &mut Cluster<impl Service>,
-        node: u64,
-        version: u32,
-    ) -> Checked<Replica<S>> {
+    async fn start(&self, cluster: &mut Nodes, node: u64, version: u32) -> Checked<Replica<S>> {
         save_snapshots(cluster).await?;
         let replica = self.restart(cluster, node).await?;
         (self.prepare)(replica.group().clone()).await?;
@@ -128,18 +125,18 @@ impl<S: Service> Release<S> {
     /// Like [`start`](Self::start), after the node has missed so many commands of `old` that it needs a peer's snapshot.
     async fn start_behind<Old: Service>(
         &self,
-        cluster: &mut Cluster<Old>,
+        cluster: &mut Nodes,
         node: u64,
         old: &Release<Old>,
     ) -> Checked<Replica<S>> {
         cluster.kill(node).await;
-        old.send(cluster, &cluster.handle(), Old::VERSION).await?;
+        old.send(cluster, &Handle::new(cluster.endpoint()), Old::VERSION).await?;
         let replica = self.start(cluster, node, Old::VERSION).await?;
         let received = replica.group().metrics().snapshot_received_bytes.get();
         if received == 0 { Err(format!("node {node} has received no snapshot")) } else { Ok(replica) }
     }
 
-    async fn send(&self, cluster: &Cluster<impl Service>, handle: &Handle<S>, version: u32) -> Checked {
+    async fn send(&self, cluster: &Nodes, handle: &Handle<S>, version: u32) -> Checked {
         let commands =
             self.commands.iter().enumerate().filter(|(_, command)| S::version_of(command) <= version);
         for (index, command) in
@@ -165,15 +162,15 @@ impl<S: Service> Release<S> {
 
     /// Also compares the order of collections. The Rust types decide which orders count, so if the nodes disagree, this release
     /// loads all their states and decides.
-    async fn compare(&self, cluster: &Cluster<impl Service>) -> Checked {
+    async fn compare(&self, cluster: &Nodes) -> Checked {
         compare(cluster).await?;
         let (_, orders) = inspect_all(cluster, order_of).await?;
         // A release with its own digest compares no order.
-        if orders.into_iter().filter(|order| *order != 0).collect::<BTreeSet<_>>().len() <= 1 {
+        if orders.into_iter().filter(|order| *order != 0).collect::<SmallSet<_>>().len() <= 1 {
             return Ok(());
         }
         let (slot, snapshots) = inspect_all(cluster, snapshot_of).await?;
-        let mut orders = BTreeSet::new();
+        let mut orders = SmallSet::new();
         for snapshot in snapshots {
             let directory =
                 tempfile::tempdir().map_err(|error| format!("cannot create a directory: {error}"))?;
@@ -215,11 +212,12 @@ pub async fn check_upgrade<Old: Service, New: Service>(
     }
     let step = |name: &'static str| move |why| format!("{name}: {why}");
     let open = Arc::clone(&old.open);
-    let cluster = &mut Cluster::start_with(move |directory| open(directory)).await;
+    let cluster = &mut Cluster::start_with(move |directory| open(directory)).await.nodes;
     cluster.stop_comparing();
     let [first, second, third] = NODES;
     old.start(cluster, first, Old::VERSION).await.map_err(step("before the upgrade"))?;
-    let timers = Timers { real_deadline: std::time::Instant::now() + 2 * TIMER_WAIT };
+    let timers =
+        Timers { real_deadline: std::time::Instant::now() + 2 * TIMER_WAIT, old_version: Old::VERSION };
     let replica = new
         .start_behind(cluster, first, &old)
         .await
@@ -237,7 +235,7 @@ pub async fn check_upgrade<Old: Service, New: Service>(
     new.start(cluster, second, Old::VERSION).await.map_err(step("when the upgrade is repeated"))?;
     new.start(cluster, third, u32::MAX).await.map_err(step("after the upgrade"))?;
     new.start(cluster, first, u32::MAX).await.map_err(step("after the upgrade and a restart"))?;
-    old.send(cluster, &cluster.handle(), Old::VERSION)
+    old.send(cluster, &Handle::new(cluster.endpoint()), Old::VERSION)
         .await
         .map_err(step("with an old client after the upgrade"))?;
     Box::pin(replay(&old, &new, timers))
@@ -251,15 +249,17 @@ async fn replay<Old: Service, New: Service>(
     new: &Release<New>,
     timers: Timers,
 ) -> Checked {
-    let cluster =
-        &mut Cluster::start_configured(Plugins::default(), Arc::clone(&old.open), Config::default()).await;
+    let mut cluster =
+        Cluster::start_configured(Plugins::default(), Arc::clone(&old.open), Config::default()).await;
     cluster.stop_comparing();
     let [first, _, last] = NODES;
-    (old.prepare)(cluster.replica(last).group().clone()).await?;
+    let replica = cluster.replica(last);
+    let cluster = &mut cluster.nodes;
+    (old.prepare)(replica.group().clone()).await?;
     cluster.kill(first).await;
     for _ in 0..2 {
-        old.send(cluster, &cluster.handle(), Old::VERSION).await?;
-        timers.run(cluster, cluster.replica(last)).await?;
+        old.send(cluster, &Handle::new(cluster.endpoint()), Old::VERSION).await?;
+        timers.run(cluster, replica.clone()).await?;
     }
     new.restart(cluster, first).await.map(drop)
 }
@@ -268,11 +268,12 @@ async fn replay<Old: Service, New: Service>(
 struct Timers {
     /// Limits all waits together, unless the clock is paused.
     real_deadline: std::time::Instant,
+    old_version: u32,
 }
 
 impl Timers {
     /// Lets the deadlines of `replica` pass, up to the first whose command must wait for the end of the upgrade.
-    async fn run<Old: Service, S: Service>(self, cluster: &Cluster<Old>, replica: Replica<S>) -> Checked {
+    async fn run<S: Service>(self, cluster: &Nodes, replica: Replica<S>) -> Checked {
         let wait_until = Instant::now() + TIMER_WAIT.min(self.real_deadline - std::time::Instant::now());
         let read = async || timer(&replica).await.ok();
         for _ in 0..TIMER_RUNS {
@@ -286,7 +287,7 @@ impl Timers {
             } else {
                 cluster.skip_time(left);
             }
-            if decode_command(command).is_ok_and(|command| S::version_of(&command) > Old::VERSION) {
+            if decode_command(command).is_ok_and(|command| S::version_of(&command) > self.old_version) {
                 break;
             }
             let has_run = async || read().await.filter(|later| *later != timer);
@@ -297,7 +298,7 @@ impl Timers {
     }
 }
 
-async fn save_snapshots(cluster: &Cluster<impl Service>) -> Checked {
+async fn save_snapshots(cluster: &Nodes) -> Checked {
     // A leader keeps its log for a peer until it knows that the peer is down.
     if cluster.groups().len() < NODES.len() {
         sleep(Duration::from_secs(1)).await;
@@ -313,11 +314,11 @@ async fn save_snapshots(cluster: &Cluster<impl Service>) -> Checked {
 
 /// Waits until the running nodes are at the same slot, and `inspect` succeeds on each.
 async fn inspect_all<T: Send + 'static>(
-    cluster: &Cluster<impl Service>,
+    cluster: &Nodes,
     inspect: fn(&dyn StateMachine) -> Option<T>,
 ) -> Checked<(Slot, Vec<T>)> {
     let attempt = async || {
-        let mut slots = BTreeSet::new();
+        let mut slots = SmallSet::new();
         let mut results = Vec::new();
         for group in cluster.groups().into_values() {
             group.read_barrier().await.ok()?;
@@ -343,7 +344,7 @@ fn snapshot_of(machine: &dyn StateMachine) -> Option<Vec<u8>> {
 }
 
 /// Compares the digests that all releases share, which ignore the order in a state in memory.
-async fn compare(cluster: &Cluster<impl Service>) -> Checked {
+async fn compare(cluster: &Nodes) -> Checked {
     let (_, digests) = inspect_all(cluster, |machine| {
         machine.freeze_digest().map(|source| source.compute_all(&|| false)).transpose().ok()
     })
@@ -357,11 +358,7 @@ async fn compare(cluster: &Cluster<impl Service>) -> Checked {
     }
 }
 
-async fn eventually<T>(
-    cluster: &Cluster<impl Service>,
-    failure: &str,
-    attempt: impl AsyncFn() -> Option<T>,
-) -> Checked<T> {
+async fn eventually<T>(cluster: &Nodes, failure: &str, attempt: impl AsyncFn() -> Option<T>) -> Checked<T> {
     let began = Instant::now();
     while began.elapsed() < TIMEOUT {
         if let Some(outcome) = attempt().await {

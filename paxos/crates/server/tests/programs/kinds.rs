@@ -1,6 +1,4 @@
-//! The program of [`totals`], for the tests. `RELEASE` selects the kind of state.
-
-mod totals;
+//! The program of [`totals`](crate::totals), for the tests. `RELEASE` selects the kind of state.
 
 use std::process::ExitCode;
 
@@ -8,7 +6,7 @@ use axum::{Json, Router, extract::Path, routing::get};
 use paxos::{service::Handle, typed::Service};
 use paxos_server::{HttpError, Idempotency, Server};
 
-use self::totals::{Command, InEngine, InSqlite, Total};
+use crate::totals::{Command, InEngine, InSqlite, Total};
 
 fn routes<S: Service<Command = Command, Query = (), Answer = i64>>(handle: Handle<S>) -> Router {
     let writer = handle.clone();
@@ -30,7 +28,7 @@ macro_rules! run {
     };
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let kind = std::env::var("RELEASE").unwrap_or_default();
     let is_sharded = kind.ends_with("shards");
     match kind.split(' ').next() {

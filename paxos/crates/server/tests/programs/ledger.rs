@@ -110,7 +110,7 @@ fn run_sharded<const RELEASE: u32>() -> ExitCode {
     Server::sqlite("ledger").sharded(6).routes(routes).main()
 }
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     match std::env::var("RELEASE").as_deref() {
         Ok("sharded 1") => run_sharded::<1>(),
         Ok("sharded 2") => run_sharded::<2>(),

@@ -22,6 +22,7 @@ pub(crate) fn eventually(expected: &str, mut attempt: impl FnMut() -> String) ->
 
 pub(crate) struct Cluster {
     pub(crate) program: PathBuf,
+    name: String,
     pub(crate) release: &'static str,
     is_secure: bool,
     ports: Vec<u16>,
@@ -31,10 +32,12 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(name: &str) -> Self {
-        let program = paxos_testkit::example("paxos-server", name);
+        let example = if ["kinds", "ledger"].contains(&name) { "test-services" } else { name };
+        let program = paxos_testkit::example("paxos-server", example);
         let directory = TempDir::new().unwrap();
         Self {
             program,
+            name: name.into(),
             release: "1",
             is_secure: false,
             ports: free_ports(3 * (NODES + 1)),
@@ -74,7 +77,8 @@ impl Cluster {
 
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(line.split_whitespace()).env("RELEASE", self.release).current_dir(&self.directory);
+        command.args(line.split_whitespace()).current_dir(&self.directory);
+        command.env("PROGRAM", &self.name).env("RELEASE", self.release);
         command
     }
 

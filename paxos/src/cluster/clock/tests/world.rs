@@ -1,7 +1,7 @@
 //! Nodes with the real heartbeats and the real [`Clock`], and a log that keeps the greatest time.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     time::Duration,
     vec::Vec,
 };
@@ -9,6 +9,7 @@ use std::{
 use crate::{
     cluster::clock::{Clock, Micros, Reading, Received, Surroundings, duration, evidence::SECOND},
     peers::{Announcement, Beat, Peers},
+    support::SmallSet,
     types::{Incarnation, NodeId, Time},
     wire::time::Report,
 };
@@ -133,7 +134,7 @@ impl World {
 
     pub(super) fn synchronize(&mut self, node: usize) {
         let reading = self.reading(node);
-        let groups = BTreeSet::from([self.voters()]);
+        let groups = SmallSet::from_iter([self.voters()]);
         let logged = if self.witness == Some(node) { 0 } else { self.logged };
         let Process { peers, clock, suspended, skipped, .. } = self.process(node);
         let before = clock.now(reading);

@@ -56,7 +56,7 @@ impl Bench {
 
     /// Runs until the first handover. `millis` draws a quorum latency of the given node.
     fn run_with(&mut self, seconds: u64, mut millis: impl FnMut(u64) -> u64) -> Option<Move> {
-        let mut unanswered = BTreeMap::new();
+        let mut unanswered = SmallMap::new();
         for beat in 1..=seconds * 10 {
             self.now = self.now.plus(self.config.heartbeat_interval);
             self.policy.pace.begin(beat, self.now);
@@ -69,7 +69,7 @@ impl Bench {
             let answered = if beat % self.report_every == 0 {
                 core::mem::take(&mut unanswered)
             } else {
-                BTreeMap::new()
+                SmallMap::new()
             };
             for (node, trial) in answered {
                 let took = Some(Duration::from_millis(millis(node.0))).filter(|it| it.as_millis() < 500);

@@ -251,7 +251,7 @@ impl Keys {
             if length == [0; 8] {
                 return Ok((keys, io::Cursor::new(Vec::new()).chain(from)));
             }
-            let chunk = io::BufReader::new(from.by_ref().take(u64::from_le_bytes(length)));
+            let chunk = io::BufReader::new((&mut from as &mut dyn Read).take(u64::from_le_bytes(length)));
             let records: Vec<Stored> = ciborium::from_reader(chunk).map_err(io::Error::other)?;
             for Stored(key, digest, expires_ms, reply) in records {
                 let record = keys.insert(&key, digest, expires_ms, None);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_release_reads_a_record_and_the_reverse() {
+    fn release_0_2_6_reads_a_record_and_the_reverse() {
         type Released = (ByteBuf, u64, u64, Option<ByteBuf>);
         let mut bytes = Vec::new();
         ciborium::into_writer(&Stored(ByteBuf::new(), Captured(Some(TAG | 2), 7), 8, None), &mut bytes)

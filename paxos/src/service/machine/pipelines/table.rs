@@ -118,7 +118,7 @@ impl Pipelines {
         }
         let mut length = [0; 8];
         from.read_exact(&mut length)?;
-        let table = io::BufReader::new(from.by_ref().take(u64::from_le_bytes(length)));
+        let table = io::BufReader::new((&mut from as &mut dyn Read).take(u64::from_le_bytes(length)));
         let pipelines = ciborium::from_reader(table).map_err(io::Error::other)?;
         Ok((pipelines, io::Cursor::new(Vec::new()).chain(from)))
     }

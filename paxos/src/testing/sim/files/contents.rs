@@ -1,11 +1,12 @@
 //! The files of a snapshot store. Complete snapshots survive a crash; partly written or received ones do not.
 
-use std::{collections::BTreeMap, vec::Vec};
+use std::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::{
     snapshot::{Metadata, SnapshotHeader},
+    support::SmallMap,
     types::Slot,
 };
 
@@ -14,12 +15,12 @@ const MAX_CHUNKS: usize = 32;
 /// The snapshots of one group on one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Files {
-    whole: BTreeMap<Slot, Bytes>,
+    whole: SmallMap<Slot, Bytes>,
     partial: Option<Partial>,
     pub(super) checkpoint: Option<(SnapshotHeader, Bytes)>,
     /// False if the machine's database is behind the checkpoint, or may be.
     is_checkpoint_usable: bool,
-    pub(super) metadata: BTreeMap<Metadata, Vec<u8>>,
+    pub(super) metadata: SmallMap<Metadata, Vec<u8>>,
     /// The store rejects all changes until the node restarts.
     pub(crate) is_poisoned: bool,
 }

@@ -1,10 +1,9 @@
 //! Leadership transfers.
 
-use std::collections::BTreeMap;
-
 use crate::{
     core::{Token, TransferRejection},
     host::Request,
+    support::SmallMap,
     testing::sim::{
         cluster::{Cluster, Exposure},
         coverage::Event,
@@ -28,7 +27,7 @@ pub(crate) fn request_any(cluster: &mut Cluster<'_>, node: usize) {
 
 /// The transfers that have ended.
 #[derive(Default)]
-pub(crate) struct Transfers(BTreeMap<Token, Outcome>);
+pub(crate) struct Transfers(SmallMap<Token, Outcome>);
 
 impl Transfers {
     pub(crate) fn outcome(&self, token: Token) -> Option<Outcome> {

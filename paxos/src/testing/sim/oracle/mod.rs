@@ -6,15 +6,13 @@ mod messages;
 mod replica;
 
 use core::any::Any;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec,
-    vec::Vec,
-};
+use std::{collections::BTreeMap, string::String, vec, vec::Vec};
 
 use super::disk::DiskState;
-use crate::types::{Ballot, Entry, Incarnation, Member, Membership, NodeId, Slot, StorageId, WriteOp};
+use crate::{
+    support::{SmallMap, SmallSet},
+    types::{Ballot, Entry, Incarnation, Member, Membership, NodeId, Slot, StorageId, WriteOp},
+};
 
 /// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +62,7 @@ pub(super) use ensure;
 struct Votes {
     ballot: Ballot,
     entry: Entry,
-    acceptors: BTreeSet<Acceptor>,
+    acceptors: SmallSet<Acceptor>,
 }
 
 /// A node together with its disk. A node with a new disk is a different acceptor.
@@ -84,7 +82,7 @@ struct InForce {
 struct BallotInfo {
     incarnation: Option<Incarnation>,
 
-    promised_by: BTreeSet<Acceptor>,
+    promised_by: SmallSet<Acceptor>,
 }
 
 /// What an acceptor has claimed about its snapshots.
@@ -104,8 +102,8 @@ pub struct Oracle {
     votes: BTreeMap<Slot, Vec<Votes>>,
 
     decided: Vec<Entry>,
-    ballots: BTreeMap<Ballot, BallotInfo>,
-    claims: BTreeMap<Acceptor, Claims>,
+    ballots: SmallMap<Ballot, BallotInfo>,
+    claims: SmallMap<Acceptor, Claims>,
     /// The log hash at each slot for which a replica has reported one.
     hashes: BTreeMap<Slot, u64>,
 }
@@ -120,8 +118,8 @@ impl Oracle {
             votes: BTreeMap::new(),
 
             decided: Vec::new(),
-            ballots: BTreeMap::new(),
-            claims: BTreeMap::new(),
+            ballots: SmallMap::new(),
+            claims: SmallMap::new(),
             hashes: BTreeMap::new(),
         }
     }
@@ -154,7 +152,7 @@ impl Oracle {
     /// The number of different ballots, and of different values, durably accepted at `slot`.
     pub(super) fn contention(&self, slot: Slot) -> (usize, usize) {
         let votes = self.votes.get(&slot).map_or(&[][..], Vec::as_slice);
-        let values: BTreeSet<&[u8]> = votes.iter().map(|votes| &votes.entry.payload[..]).collect();
+        let values: SmallSet<&[u8]> = votes.iter().map(|votes| &votes.entry.payload[..]).collect();
         (votes.len(), values.len())
     }
 
@@ -222,7 +220,7 @@ impl Oracle {
             .iter()
             .position(|votes| votes.ballot == ballot && votes.entry == *entry)
             .unwrap_or_else(|| {
-                votes.push(Votes { ballot, entry: entry.clone(), acceptors: BTreeSet::new() });
+                votes.push(Votes { ballot, entry: entry.clone(), acceptors: SmallSet::new() });
                 votes.len() - 1
             });
         votes[place].acceptors.insert(acceptor);
@@ -285,7 +283,7 @@ impl Oracle {
 
     /// Only the voters of the slot's membership count, and only with the disks that they were admitted
     /// with.
-    fn is_quorum(&self, slot: Slot, acceptors: &BTreeSet<Acceptor>) -> bool {
+    fn is_quorum(&self, slot: Slot, acceptors: &SmallSet<Acceptor>) -> bool {
         let membership = &self.in_force(slot).membership;
         let voted = |member: &&Member| {
             let admitted = |(node, storage): &Acceptor| {

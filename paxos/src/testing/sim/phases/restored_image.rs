@@ -10,9 +10,10 @@
 //!
 //! This is the last phase, because a forked group has no single history left to check.
 
-use std::{collections::BTreeMap, format, vec::Vec};
+use std::{format, vec::Vec};
 
 use crate::{
+    support::SmallMap,
     testing::sim::{
         cluster::{Cluster, Node, group_id, index_of},
         coverage::MachineEvent,
@@ -95,7 +96,7 @@ fn fork(sim: &mut Simulation<'_>, side: &[usize], holders: &[usize]) -> Check {
     cluster.world.coverage.record_machine(MachineEvent::LossExcused);
     cluster.world.altered.extend(cluster.nodes.iter().map(Node::id));
     cluster.world.is_forked = true;
-    let logs = |cluster: &Cluster<'_>| -> Vec<BTreeMap<_, _>> {
+    let logs = |cluster: &Cluster<'_>| -> Vec<SmallMap<_, _>> {
         holders
             .iter()
             .map(|node| cluster.nodes[*node].durable(GROUP).entries.iter())

@@ -9,12 +9,7 @@ mod snapshots;
 mod tests;
 
 use core::{fmt::Write, time::Duration};
-use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
-    format,
-    string::String,
-    vec::Vec,
-};
+use std::{collections::HashSet, format, string::String, vec::Vec};
 
 use bytes::Bytes;
 
@@ -33,6 +28,7 @@ use crate::{
         Alarm, Config, Input, Message, Output, Phase, Rejection, Replica, Start, Status, Token,
         TransferRejection,
     },
+    support::{SmallMap, SmallSet},
     types::{
         Ballot, Change, ChangeRejection, ClusterId, Identity, Incarnation, Member, Membership, NodeId, Slot,
         StorageId, Time,
@@ -79,13 +75,13 @@ pub struct Rig {
     config: Config,
     membership: Membership,
     now: Time,
-    hosts: BTreeMap<u64, Host>,
+    hosts: SmallMap<u64, Host>,
     packets: Vec<Packet>,
-    cuts: BTreeSet<(u64, u64)>,
+    cuts: SmallSet<(u64, u64)>,
     /// The links that are not instantaneous.
-    links: BTreeMap<(u64, u64), Link>,
-    endings: BTreeMap<Token, Ending>,
-    by_lease: BTreeSet<Token>,
+    links: SmallMap<(u64, u64), Link>,
+    endings: SmallMap<Token, Ending>,
+    by_lease: SmallSet<Token>,
     tokens: u64,
     undecidable: Option<Slot>,
     oracle: Oracle,
@@ -139,10 +135,10 @@ impl Rig {
             now: Time::default(),
             hosts: (1..=nodes).map(|id| (id, Host::default())).collect(),
             packets: Vec::new(),
-            cuts: BTreeSet::new(),
-            links: BTreeMap::new(),
-            endings: BTreeMap::new(),
-            by_lease: BTreeSet::new(),
+            cuts: SmallSet::new(),
+            links: SmallMap::new(),
+            endings: SmallMap::new(),
+            by_lease: SmallSet::new(),
             tokens: 0,
             alarms: Vec::new(),
             undecidable: None,

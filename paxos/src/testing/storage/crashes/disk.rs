@@ -2,7 +2,7 @@
 
 use std::{
     boxed::Box,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt, format, fs, io,
     path::{Path, PathBuf},
     string::{String, ToString},
@@ -10,7 +10,10 @@ use std::{
 };
 
 use super::trace::{Event, Handle};
-use crate::testing::random::Random;
+use crate::{
+    support::{SmallMap, SmallSet},
+    testing::random::Random,
+};
 
 /// Which data survives a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,17 +43,25 @@ enum Change {
     Extend(u64),
 }
 
+/// Appends zeros up to `length`. Unoptimized, `Vec::resize` would take most of a check's time.
+fn extend(contents: &mut Vec<u8>, length: usize) {
+    contents.extend_from_slice(&std::vec![0; length.saturating_sub(contents.len())]);
+}
+
 impl Change {
     fn apply(&self, contents: &mut Vec<u8>) {
         match self {
             Self::Write { at, data } => {
                 let start = *at as usize;
                 let end = start + data.len();
-                contents.resize(contents.len().max(end), 0);
+                extend(contents, end);
                 contents[start..end].copy_from_slice(data);
             }
-            Self::Truncate(length) => contents.resize(*length as usize, 0),
-            Self::Extend(length) => contents.resize(contents.len().max(*length as usize), 0),
+            Self::Truncate(length) => {
+                extend(contents, *length as usize);
+                contents.truncate(*length as usize);
+            }
+            Self::Extend(length) => extend(contents, *length as usize),
         }
     }
 
@@ -144,7 +155,7 @@ pub(super) struct Disk {
     /// The directory entries as of the last sync of each directory.
     synced_names: Names,
     opened: Vec<Opened>,
-    handles: BTreeMap<Handle, usize>,
+    handles: SmallMap<Handle, usize>,
 }
 
 impl Disk {
@@ -157,7 +168,7 @@ impl Disk {
             synced_names: names.clone(),
             names,
             opened: Vec::new(),
-            handles: BTreeMap::new(),
+            handles: SmallMap::new(),
         }
     }
 
@@ -334,7 +345,7 @@ impl Disk {
         let changed = self.names.iter().filter(|(path, entry)| self.synced_names.get(*path) != Some(entry));
         let gone = self.synced_names.keys().filter(|path| !self.names.contains_key(*path));
         let changed = changed.map(|(path, _)| path).chain(gone);
-        let directories: BTreeSet<&Path> = changed.filter_map(|path| path.parent()).collect();
+        let directories: SmallSet<&Path> = changed.filter_map(|path| path.parent()).collect();
         risks.extend(directories.into_iter().map(|path| format!("the names in {}", name(path))));
         if risks.is_empty() { String::new() } else { format!("; not synced then: {}", risks.join(", ")) }
     }

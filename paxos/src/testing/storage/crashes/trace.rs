@@ -1,7 +1,6 @@
 //! Parses `strace` output into the changes that a process made to a directory.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     env,
     fs::File,
     io::{self, BufRead, BufReader},
@@ -11,6 +10,7 @@ use std::{
 };
 
 use super::process::acknowledged;
+use crate::support::{SmallMap, SmallSet};
 
 /// Traces every system call that can change a file, with file names and the full data written.
 pub(super) const OPTIONS: [&str; 6] = [
@@ -89,7 +89,7 @@ pub(super) fn read(trace: &Path, root: &Path) -> io::Result<Vec<Event>> {
     let mut lines = BufReader::new(File::open(trace)?);
     let mut events = Vec::new();
     // Unfinished calls, by thread.
-    let mut begun: BTreeMap<String, String> = BTreeMap::new();
+    let mut begun: SmallMap<String, String> = SmallMap::new();
     let mut line = Vec::new();
     while lines.read_until(b'\n', &mut line)? > 0 {
         let text = String::from_utf8_lossy(&line);
@@ -122,7 +122,7 @@ fn is_sync(call: &str) -> bool {
 
 /// Drops the events of files outside `root`.
 fn only_below(root: &Path, mut events: Vec<Event>) -> Vec<Event> {
-    let mut open = BTreeSet::new();
+    let mut open = SmallSet::new();
     let is_wanted = |event: &Event| match event {
         Event::Open { handle, path, .. } => {
             let wanted = path.starts_with(root);
@@ -299,32 +299,28 @@ impl Arguments<'_> {
 /// Unescapes a string up to its closing quote. Also returns the offset of that quote.
 fn unescape(text: &[u8]) -> (Vec<u8>, usize) {
     let mut bytes = Vec::with_capacity(text.len() / 2);
-    let mut at = 0;
-    while let Some(byte) = text.get(at).copied().filter(|byte| *byte != b'"') {
-        at += 1;
-        if byte != b'\\' {
-            bytes.push(byte);
-            continue;
-        }
-        let escaped = text.get(at).copied().unwrap_or(b'\\');
-        let digits = text.iter().skip(at).take(3).take_while(|digit| (b'0'..=b'7').contains(*digit)).count();
-        if digits > 0 {
-            let octal = text.iter().skip(at).take(digits);
-            bytes.push(octal.fold(0_u8, |value, digit| value.wrapping_mul(8).wrapping_add(digit - b'0')));
-            at += digits;
-            continue;
-        }
-        at += 1;
-        bytes.push(match escaped {
-            b'n' => b'\n',
-            b't' => b'\t',
-            b'r' => b'\r',
-            b'v' => 0x0b,
-            b'f' => 0x0c,
-            other => other,
-        });
+    let mut rest = text;
+    // Patterns, because a trace has megabytes, and iterators are slow in an unoptimized test.
+    loop {
+        let byte;
+        (byte, rest) = match rest {
+            [] | [b'"', ..] => return (bytes, text.len() - rest.len()),
+            [b'\\', high @ b'0'..=b'7', middle @ b'0'..=b'7', low @ b'0'..=b'7', rest @ ..] => {
+                ((*high & 7) << 6 | (*middle & 7) << 3 | (*low & 7), rest)
+            }
+            [b'\\', high @ b'0'..=b'7', low @ b'0'..=b'7', rest @ ..] => {
+                ((*high & 7) << 3 | (*low & 7), rest)
+            }
+            [b'\\', digit @ b'0'..=b'7', rest @ ..] => (*digit & 7, rest),
+            [b'\\', b'n', rest @ ..] => (b'\n', rest),
+            [b'\\', b't', rest @ ..] => (b'\t', rest),
+            [b'\\', b'r', rest @ ..] => (b'\r', rest),
+            [b'\\', b'v', rest @ ..] => (0x0b, rest),
+            [b'\\', b'f', rest @ ..] => (0x0c, rest),
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (*byte, rest),
+        };
+        bytes.push(byte);
     }
-    (bytes, at)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 use object_store::{CredentialProvider, aws::AwsCredential};
-use tokio::task::spawn_blocking;
+use paxos::internal::tasks::spawn_blocking;
 
 use crate::net::decode_text;
 

@@ -1,7 +1,6 @@
 //! Starts, observes and stops the archiving of a node's groups.
 
 use std::{
-    collections::BTreeMap,
     fmt,
     path::Path,
     pin::pin,
@@ -9,8 +8,10 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use paxos::{
     Ballot, ClusterId, Group, GroupId, Node, Slot,
+    internal::SmallMap,
     metrics::{Exposition, Kind},
 };
 use tokio::{
@@ -45,7 +46,7 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Archiver {
     shared: Arc<Shared>,
     first: Option<Group>,
-    sources: Mutex<BTreeMap<GroupId, Arc<Source>>>,
+    sources: Mutex<SmallMap<GroupId, Arc<Source>>>,
     store: Store,
     cluster: ClusterId,
     manifest: Manifest,
@@ -122,30 +123,33 @@ impl Archiver {
             sources.insert(source.group.id(), Arc::clone(&source));
             let this = Arc::clone(self);
             let stop = stop.clone();
-            running.spawn(async move {
-                while this.shared.clock.now_ms().is_none() {
-                    if stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
-                        return;
+            running.spawn(
+                async move {
+                    while this.shared.clock.now_ms().is_none() {
+                        if stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
+                            return;
+                        }
                     }
-                }
-                let ended = async {
-                    source.group.wait_halted().await;
-                    while !source.has_ended() {
-                        sleep(SCAN_INTERVAL).await;
+                    let ended = async {
+                        source.group.wait_halted().await;
+                        while !source.has_ended() {
+                            sleep(SCAN_INTERVAL).await;
+                        }
+                    };
+                    tokio::select! {
+                        biased;
+                        () = ended => {}
+                        never = source.observe() => match never {},
+                        () = Box::pin(this.run(&source, &stop)) => {}
                     }
-                };
-                tokio::select! {
-                    biased;
-                    () = ended => {}
-                    never = source.observe() => match never {},
-                    () = Box::pin(this.run(&source, &stop)) => {}
+                    this.sources().remove(&source.group.id());
                 }
-                this.sources().remove(&source.group.id());
-            });
+                .boxed(),
+            );
         }
     }
 
-    fn sources(&self) -> MutexGuard<'_, BTreeMap<GroupId, Arc<Source>>> {
+    fn sources(&self) -> MutexGuard<'_, SmallMap<GroupId, Arc<Source>>> {
         self.sources.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -165,7 +165,7 @@ async fn save(source: &Source, history: &History) -> Infallible {
 /// The history's id, and its disputes.
 async fn load(source: &Source, path: PathBuf) -> Result<Option<(String, Disputes)>> {
     let text = source.shared.platform.blocking(move || state_file::read(&path)).await??;
-    Ok(text.map(|text| serde_json::from_str(&text)).transpose()?)
+    Ok(text.map(|text| serde_json::from_slice(text.as_bytes())).transpose()?)
 }
 
 async fn store(source: &Source, history: &History, path: PathBuf) -> Result<()> {

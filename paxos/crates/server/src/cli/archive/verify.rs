@@ -11,8 +11,8 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
+use paxos::internal::tasks::spawn_blocking;
 use serde_json::json;
-use tokio::task::spawn_blocking;
 
 use super::options::SourceOptions;
 use crate::{

@@ -4,7 +4,7 @@ pub(super) mod observer;
 mod promotions;
 mod results;
 
-use std::{collections::BTreeMap, format, vec::Vec};
+use std::{format, vec::Vec};
 
 pub(super) use self::results::Subject;
 use self::{observer::Observer, promotions::Promotions, results::Results};
@@ -12,6 +12,7 @@ use super::world::{Notice, World};
 use crate::{
     core::{Rejection, Token},
     host::Run,
+    support::SmallMap,
     testing::sim::{
         coverage::Event,
         disk::{DiskState, Write},
@@ -37,9 +38,9 @@ pub(crate) struct Group {
     /// The highest commit index that was ever durable on a node with data.
     pub(super) stored: Slot,
     /// The slot of the latest membership that each node has ever stored as chosen.
-    pub(crate) stored_memberships: BTreeMap<NodeId, Slot>,
+    pub(crate) stored_memberships: SmallMap<NodeId, Slot>,
     /// The slot of the last snapshot that each node has installed from a peer, also before a restart.
-    pub(crate) installed: BTreeMap<NodeId, Slot>,
+    pub(crate) installed: SmallMap<NodeId, Slot>,
 
     pub(super) observer: Observer,
     /// Digests may differ, now and in reports that are still around.
@@ -62,8 +63,8 @@ impl Group {
             results: Results::new(world.workload),
             promotions: Promotions::default(),
             stored: Slot::ZERO,
-            stored_memberships: BTreeMap::new(),
-            installed: BTreeMap::new(),
+            stored_memberships: SmallMap::new(),
+            installed: SmallMap::new(),
 
             observer: Observer::default(),
             has_had_altered_replica: false,

@@ -1,9 +1,10 @@
 //! Recognizes coverage events in a group's messages, inputs and status changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::{
     core::{Config, Input, Message, Phase, Rejection, Standing, Status},
+    support::SmallSet,
     testing::sim::{
         coverage::{Coverage, Event},
         oracle::Oracle,
@@ -16,7 +17,7 @@ pub(crate) struct Observer {
     /// The latest candidate's ballot, and for each slot the first ballot reported in a promise to it.
     reported: (Ballot, BTreeMap<Slot, Ballot>),
     /// The forwarded commands, by node, incarnation and sequence number.
-    forwarded: BTreeSet<(NodeId, Incarnation, u64)>,
+    forwarded: SmallSet<(NodeId, Incarnation, u64)>,
     /// The node last seen holding a lease, and when.
     lease: Option<(NodeId, u64)>,
 }

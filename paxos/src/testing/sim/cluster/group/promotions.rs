@@ -1,8 +1,7 @@
 //! Checks that no node gets a vote without the state.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use crate::{
+    support::{SmallMap, SmallSet},
     testing::sim::oracle::{Check, ensure},
     types::{Membership, NodeId, Slot},
 };
@@ -11,11 +10,11 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Promotions {
     /// The slot at which each node was last added.
-    added: BTreeMap<NodeId, Slot>,
+    added: SmallMap<NodeId, Slot>,
     /// The highest commit index that each node has ever had.
-    reached: BTreeMap<NodeId, Slot>,
+    reached: SmallMap<NodeId, Slot>,
     /// The membership versions for which a forced change was requested.
-    forced: BTreeSet<u64>,
+    forced: SmallSet<u64>,
 }
 
 impl Promotions {

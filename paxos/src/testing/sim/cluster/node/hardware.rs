@@ -1,13 +1,14 @@
 //! The parts of a node that survive a crash: its clock, its disk and its files.
 
 use core::time::Duration;
-use std::{boxed::Box, collections::BTreeMap, format, string::String, sync::Arc, vec, vec::Vec};
+use std::{boxed::Box, format, string::String, sync::Arc, vec, vec::Vec};
 
 use super::probe::Defects;
 use crate::{
     core::{PersistId, Tombstone},
     host::Loaded,
     state_machine::Provenance,
+    support::SmallMap,
     testing::sim::{
         cluster::{
             group::{Group, group_id},
@@ -218,7 +219,7 @@ impl Hardware {
         &mut self,
         world: &mut World<'_>,
         groups: &mut [Group],
-    ) -> Result<BTreeMap<GroupId, PersistId>, Violation> {
+    ) -> Result<SmallMap<GroupId, PersistId>, Violation> {
         if let Some(store) = &mut self.store {
             store.write(self.disk.syncing_writes(), true)?;
         }

@@ -1,6 +1,6 @@
 //! A running node: everything that a crash destroys.
 
-use std::{collections::BTreeMap, format, vec, vec::Vec};
+use std::{format, vec, vec::Vec};
 
 use super::{
     event_loop::{Content, Context, EventLoop, Sent, Timer},
@@ -14,6 +14,7 @@ use crate::{
     peers::{Beat, Change},
     recovery::fence::Fence,
     snapshot::SnapshotStore,
+    support::SmallMap,
     testing::sim::{
         cluster::{
             group::{Group, group_id},
@@ -62,9 +63,9 @@ pub(crate) struct Process {
     pub(crate) votes: Vec<((NodeId, StorageId), skip::Request, Vote)>,
     event_loop: EventLoop,
     /// When the groups are notified of the last broken connection to each peer.
-    disconnections: BTreeMap<NodeId, u64>,
+    disconnections: SmallMap<NodeId, u64>,
     /// The connected peers, each with its incarnation.
-    connected: BTreeMap<NodeId, Incarnation>,
+    connected: SmallMap<NodeId, Incarnation>,
 }
 
 impl Process {
@@ -85,8 +86,8 @@ impl Process {
             removals: 0,
             votes: Vec::new(),
             event_loop,
-            connected: BTreeMap::new(),
-            disconnections: BTreeMap::new(),
+            connected: SmallMap::new(),
+            disconnections: SmallMap::new(),
         };
         for group in 0..outside.groups.len() {
             if outside.hardware.startup[group] != Startup::Omit {
@@ -410,7 +411,7 @@ impl Process {
     }
 
     /// Replaces the set of connected peers, and notifies the groups of new connections.
-    pub(crate) fn connect(&mut self, world: &mut World<'_>, reachable: BTreeMap<NodeId, Incarnation>) {
+    pub(crate) fn connect(&mut self, world: &mut World<'_>, reachable: SmallMap<NodeId, Incarnation>) {
         for (peer, incarnation) in &reachable {
             if self.connected.get(peer) == Some(incarnation) {
                 continue;

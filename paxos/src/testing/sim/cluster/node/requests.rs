@@ -1,7 +1,7 @@
 //! The open requests of one host. Each must get exactly one answer, of its own kind.
 
 use core::cell::Cell;
-use std::{collections::BTreeMap, format};
+use std::format;
 
 use super::{
     event_loop::Context,
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     core::{Phase, Rejection, Token},
     host::{self, Answer, Failure, Inspection, Query, Read, Request},
+    support::SmallMap,
     testing::sim::{
         cluster::world::{Notice, World},
         coverage::Event,
@@ -64,7 +65,7 @@ pub(crate) enum Kind {
 
 #[derive(Default)]
 pub(super) struct Requests {
-    open: BTreeMap<Token, Kind>,
+    open: SmallMap<Token, Kind>,
     /// The host is ending, so the outcome of any request may be unknown.
     pub(super) is_stopping: bool,
     /// When a read was last answered under a lease, until that has been checked.

@@ -1,15 +1,9 @@
 //! The state of the specification during a run, and the first step that it has not allowed.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    format,
-    string::String,
-    sync::LazyLock,
-    vec,
-    vec::Vec,
-};
+use std::{collections::HashMap, format, string::String, sync::LazyLock, vec, vec::Vec};
 
 use crate::{
+    support::SmallMap,
     testing::sim::{
         oracle::{Acceptor, Check, Violation},
         spec::{
@@ -141,11 +135,11 @@ pub(super) struct Behavior {
     pub(super) steps: StepCounts,
     violation: Option<String>,
     last_entry: u64,
-    memberships: BTreeMap<u64, Membership>,
+    memberships: SmallMap<u64, Membership>,
     /// The number of each disk among those of its node.
-    disks: BTreeMap<Acceptor, u64>,
+    disks: SmallMap<Acceptor, u64>,
     /// The cells of each disk that has been replaced, by node and disk.
-    unmounted: BTreeMap<(u64, u64), Vec<Assignment>>,
+    unmounted: SmallMap<(u64, u64), Vec<Assignment>>,
 }
 
 /// Steps.
@@ -159,9 +153,9 @@ impl Behavior {
             steps: StepCounts::default(),
             violation: None,
             last_entry: 0,
-            memberships: BTreeMap::from([(0, first)]),
-            disks: BTreeMap::new(),
-            unmounted: BTreeMap::new(),
+            memberships: SmallMap::from([(0, first)]),
+            disks: SmallMap::new(),
+            unmounted: SmallMap::new(),
         };
         behavior.define_memberships();
         behavior

@@ -6,13 +6,16 @@ use super::{
     behavior::{Action, Behavior, Table, number},
     learning::learn_lowest,
 };
-use crate::types::{Ballot, Entry, NodeId, Slot};
+use crate::{
+    support::SmallMap,
+    types::{Ballot, Entry, NodeId, Slot},
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Leaders {
     pub(super) proposals: BTreeMap<(Slot, Ballot), Entry>,
     /// The first slot of each ballot.
-    pub(super) starts: BTreeMap<Ballot, Slot>,
+    pub(super) starts: SmallMap<Ballot, Slot>,
     /// For each node, its latest ballot in each slot that it has not yet claimed to be chosen.
     open: BTreeMap<NodeId, BTreeMap<Slot, Ballot>>,
 }

@@ -23,6 +23,7 @@ use self::{
 use super::{Acceptor, Check};
 use crate::{
     core::{Endorsement, Extension, Input, Lease, Message, Output},
+    support::SmallMap,
     testing::sim::disk::DiskState,
     types::{Ballot, Entry, Membership, NodeId, Slot, WriteOp},
 };
@@ -31,7 +32,7 @@ use crate::{
 pub(crate) struct Conformance {
     behavior: Behavior,
     /// The slot of the fence that each node is about to write.
-    fences: BTreeMap<NodeId, Slot>,
+    fences: SmallMap<NodeId, Slot>,
     leaders: Leaders,
     reads: Reads,
 }
@@ -43,7 +44,7 @@ impl Conformance {
     pub(crate) fn new(first: Membership) -> Self {
         Self {
             behavior: Behavior::new(first),
-            fences: BTreeMap::new(),
+            fences: SmallMap::new(),
             leaders: Leaders::default(),
             reads: Reads::default(),
         }

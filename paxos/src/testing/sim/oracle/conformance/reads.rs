@@ -1,26 +1,24 @@
 //! The steps of read indexes and leases.
 
 use core::iter;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use std::vec::Vec;
 
 use super::behavior::{Action, Behavior, Table, ballot_of, number};
 use crate::{
     core::Token,
+    support::{SmallMap, SmallSet},
     types::{Ballot, NodeId, Slot},
 };
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    numbers: BTreeMap<(NodeId, Token), u64>,
+    numbers: SmallMap<(NodeId, Token), u64>,
     /// The ballots that may have given a read index.
-    answering: BTreeSet<u64>,
+    answering: SmallSet<u64>,
     /// The span of assumption 5.
     pub(super) lease_span: u64,
     /// The nodes that held a lease when they were last observed.
-    pub(super) lease_holders: BTreeSet<NodeId>,
+    pub(super) lease_holders: SmallSet<NodeId>,
 }
 
 impl Reads {
