@@ -139,7 +139,7 @@ fn start(folder: &Path, flags: &str, password: Option<&str>) -> (Processes, Conn
     }
     let mut nodes = Processes::new(folder);
     nodes.start(1, command.args(flags.split(' ')).stdin(Stdio::null()).stdout(Stdio::null()));
-    let login = password.map(|password| format!(":{password}@")).unwrap_or_default();
+    let login = password.map_or_default(|password| format!(":{password}@"));
     let client = redis::Client::open(format!("redis://{login}{resp}/")).expect("an address");
     let client = eventually("the node is upgraded", || {
         let mut client = client.get_connection().map_err(|error| error.to_string())?;

@@ -1,4 +1,5 @@
-//! The state machine of a service, which adds sessions, the time, idempotency keys and the feed to its executor.
+//! The state machine of a service, which adds sessions, the time, idempotency keys and the feed to its
+//! executor.
 //!
 //! At version 0 the machine is indistinguishable from its sessions. Nodes that run only those can therefore share a
 //! group with it.

@@ -1,7 +1,7 @@
-//! Applies a service's log. It admits the commands of a run, has the executor execute them, records them in the feed,
-//! replies, and notifies the watches.
+//! Applies a service's log. It admits the commands of a run, has the executor execute them, records them
+//! in the feed, replies, and notifies the watches.
 //!
-//! Nothing here is generic, so it is compiled once instead of for each service.
+//! `Untyped` is not generic, so it is compiled once instead of for each service.
 
 use std::{
     borrow::Cow,

@@ -237,8 +237,8 @@ fn announce(node: &Node, version: u32) -> Result<(), NodeError> {
     node.announce(announcement)
 }
 
-/// What a replica keeps of its machine, before the group takes that. It is not generic, so that a service's crate
-/// does not compile the replica's tasks.
+/// What a replica keeps of its machine, before the group takes that. It is not generic, so that a service's
+/// crate does not compile the replica's tasks.
 struct Prepared {
     own_version: u32,
     active_version: watch::Receiver<u32>,

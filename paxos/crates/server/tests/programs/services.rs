@@ -1,4 +1,5 @@
-//! The services that only tests run, as one program, because each would be linked separately. `PROGRAM` selects one.
+//! The services that only tests run, as one program, because each would be linked separately.
+//! `PROGRAM` selects one.
 
 mod kinds;
 mod ledger;
