@@ -4,7 +4,6 @@ use std::{
     any::{Any, TypeId},
     fmt, io,
     path::Path,
-    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -57,7 +56,8 @@ impl Clock {
 
 /// The `Database` that was last opened in each directory.
 #[cfg(feature = "sql")]
-pub(super) type Databases = Arc<std::sync::Mutex<SmallMap<std::path::PathBuf, Box<dyn Any + Send>>>>;
+pub(super) type Databases =
+    std::sync::Arc<std::sync::Mutex<SmallMap<std::path::PathBuf, Box<dyn Any + Send>>>>;
 
 /// What a kill ends.
 pub(super) struct Process {
