@@ -20,7 +20,10 @@ fn login(cluster: &Cluster, password: &str) -> String {
     if password.is_empty() {
         return String::new();
     }
-    fs::write(cluster.path(password), password).unwrap();
+    // A node that is starting may read the file, and must not find it truncated.
+    if !cluster.path(password).exists() {
+        fs::write(cluster.path(password), password).unwrap();
+    }
     format!("--password-file {password}")
 }
 
