@@ -35,12 +35,12 @@ fn keys_are_counted_and_scanned_once(cluster: &Cluster) {
         if sizes.iter().flatten().sum::<i64>() == 100 { Ok(()) } else { Err(sizes) }
     });
     for node in NODES {
-        let info = connect(cluster, node).ask(wire::command("CLUSTER INFO")).text;
-        assert!(
-            info.starts_with(b"cluster_state:ok\r\ncluster_slots_assigned:16384"),
-            "{}",
-            info.escape_ascii()
-        );
+        // A handover may still balance the leaders, during which a group has none.
+        eventually("every slot has a leader", || {
+            let info = connect(cluster, node).ask(wire::command("CLUSTER INFO")).text;
+            let is_ok = info.starts_with(b"cluster_state:ok\r\ncluster_slots_assigned:16384");
+            is_ok.then_some(()).ok_or_else(|| info.escape_ascii().to_string())
+        });
         assert!(http::metrics(cluster.http[node - 1]).unwrap().contains("\nkvstore_sharded 1\n"));
     }
 }
