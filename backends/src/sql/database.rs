@@ -81,7 +81,7 @@ fn is_unreadable(error: &sqlx::Error) -> bool {
 ///
 /// # Errors
 ///
-/// The file does not exist, is in use, or is damaged.
+/// The file does not exist, is in use, is damaged, or has `'localtime'` in its schema.
 pub fn import<S: SqlService>(
     path: impl AsRef<Path>,
     options: Options,
@@ -89,7 +89,7 @@ pub fn import<S: SqlService>(
     let path = path.as_ref();
     path.metadata().map_err(|error| with_path(path, sqlx::Error::Io(error)))?;
     let (path, lock) = claim(path)?;
-    log_warnings::<S>(&path).map_err(|error| with_path(&path, error))?;
+    admit::<S>(&path).map_err(|error| with_path(&path, error))?;
     open_with(&path, lock, options, Unreplicated::Import).map_err(|error| with_path(&path, error))
 }
 
@@ -99,7 +99,7 @@ pub fn import<S: SqlService>(
 ///
 /// # Errors
 ///
-/// `path` exists, or `source` cannot be read or is damaged.
+/// `path` exists, or `source` cannot be read, is damaged, or has `'localtime'` in its schema.
 pub fn import_from<S: SqlService>(
     source: impl AsRef<Path>,
     path: impl AsRef<Path>,
@@ -113,7 +113,7 @@ pub fn import_from<S: SqlService>(
     }
     source.metadata().map_err(|error| with_path(source, sqlx::Error::Io(error)))?;
     let copy = snapshot::copy_file(source, &path).map_err(|error| with_path(source, error))?;
-    log_warnings::<S>(copy.path()).map_err(|error| with_path(source, error))?;
+    admit::<S>(copy.path()).map_err(|error| with_path(source, error))?;
     copy.replace(&path)?;
     open_with(&path, lock, options, Unreplicated::Import).map_err(|error| with_path(&path, error))
 }
@@ -129,12 +129,13 @@ pub fn check<S: SqlService>(path: impl AsRef<Path>) -> io::Result<Vec<String>> {
     block_on(preflight::examine::<S>(file)).map_err(|error| with_path(path.as_ref(), error))
 }
 
-fn log_warnings<S: SqlService>(path: &Path) -> sqlx::Result<()> {
+/// Logs the warnings about a file, and fails if its schema would make the replicas differ.
+fn admit<S: SqlService>(path: &Path) -> sqlx::Result<()> {
     // Not read-only: SQLite may have to roll back a journal.
-    for warning in block_on(preflight::examine::<S>(SqliteConnectOptions::new().filename(path)))? {
-        tracing::warn!("in the imported database, {warning}");
-    }
-    Ok(())
+    let mut found = block_on(preflight::examine::<S>(SqliteConnectOptions::new().filename(path)))?;
+    let obstacles: Vec<_> = found.extract_if(.., |it| it.ends_with(preflight::LOCAL_TIME)).collect();
+    found.iter().for_each(|warning| tracing::warn!("in the imported database, {warning}"));
+    if obstacles.is_empty() { Ok(()) } else { Err(sqlx::Error::InvalidArgument(obstacles.join(". "))) }
 }
 
 /// Locks the database, and returns its real path. A restore renames a file over that path, and must replace

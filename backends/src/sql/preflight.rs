@@ -10,6 +10,9 @@ use super::{
     policy, service,
 };
 
+/// Ends the finding that prevents an import.
+pub(super) const LOCAL_TIME: &str = "'localtime' gives other results on nodes in other time zones; remove it before the import, and store UTC";
+
 /// Returns what will not work once the file is replicated. Fails if the file is damaged.
 pub(super) async fn examine<S: SqlService>(file: SqliteConnectOptions) -> sqlx::Result<Vec<String>> {
     let path = file.get_filename().to_owned();
@@ -56,7 +59,9 @@ fn in_definition(name: &str, sql: &str) -> Vec<String> {
     for function in policy::FORBIDDEN_FUNCTIONS.iter().filter(|name| sql.contains(&format!("{name}("))) {
         warnings.push(format!("a command that reaches {function}() fails; supply the value in the command"));
     }
-    if policy::uses_local_time(&sql) || sql.contains("'utc'") {
+    if policy::uses_local_time(&sql) {
+        warnings.push(LOCAL_TIME.into());
+    } else if sql.contains("'utc'") || sql.contains(",\"localtime\")") {
         warnings.push("it depends on the time zone; run all nodes with TZ=UTC".into());
     }
     warnings

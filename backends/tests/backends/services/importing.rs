@@ -113,7 +113,7 @@ fn a_check_reports_what_will_not_work_and_leaves_the_file_alone() {
         "token: a command that reaches randomblob()",
         "paxos_notes: names that start",
         "slugs: statements fail: no such function: slug",
-        "slugs: it depends on the time zone",
+        "slugs: 'localtime' gives other results",
         "search: the index does not match",
         "tickets: it holds the largest rowid",
     ] {
@@ -122,6 +122,26 @@ fn a_check_reports_what_will_not_work_and_leaves_the_file_alone() {
     assert_eq!(warnings.iter().filter(|it| it.starts_with("token:")).count(), 1, "{warnings:#?}");
     assert!(!warnings.iter().any(|it| it.starts_with("t:") || it.starts_with("notes:")), "{warnings:#?}");
     assert_eq!(fs::read(&path).unwrap(), before);
+}
+
+#[test]
+fn local_time_in_a_schema_prevents_an_import_and_fails_a_migration() {
+    for definition in [
+        "CREATE TABLE dated (at DEFAULT (datetime('now', 'localtime')))",
+        "CREATE TRIGGER dated AFTER INSERT ON t BEGIN UPDATE t SET k = datetime('now', 'LocalTime'); END",
+        "CREATE VIEW dated AS SELECT date('now', 'localtime')",
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let [source, path] = ["source", "node/db"].map(|name| directory.path().join(name));
+        sqlite(&source, &format!("{TABLE}; {definition}"));
+        let before = fs::read(&source).unwrap();
+        let copied = sql::import_from::<Shell>(&source, &path, Options::default());
+        for error in [copied.err(), sql::import::<Shell>(&source, Options::default()).err()] {
+            assert!(error.unwrap().to_string().contains("dated: 'localtime' gives other results"));
+        }
+        assert!(!path.exists() && fs::read(&source).unwrap() == before);
+        assert!(Replica::new(TABLE).migrate(2, definition).contains("'localtime' differs"));
+    }
 }
 
 #[test]
