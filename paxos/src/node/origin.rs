@@ -16,7 +16,7 @@ use std::{
     io::{self, ErrorKind, Read as _, Write as _},
     path::{Path, PathBuf},
     string::{String, ToString},
-    time::UNIX_EPOCH,
+    time::Duration,
     vec::Vec,
 };
 
@@ -53,6 +53,20 @@ pub(super) const fn place(_: &fs::Metadata) -> (u64, u64) {
     (0, 0)
 }
 
+/// When the file was created, since 1970. With musl, std does not ask the kernel.
+#[cfg(target_os = "linux")]
+fn created(file: &File) -> Option<Duration> {
+    use rustix::fs::{AtFlags, StatxFlags, statx};
+    let found = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
+    let time = (found.stx_mask & StatxFlags::BTIME.bits() != 0).then_some(found.stx_btime)?;
+    Some(Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn created(file: &File) -> Option<Duration> {
+    file.metadata().ok()?.created().ok()?.duration_since(std::time::UNIX_EPOCH).ok()
+}
+
 /// What a copy of a file does not inherit. Zero stands for a value that the file system may not keep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Stamp {
@@ -65,8 +79,7 @@ impl Stamp {
     fn of(file: &File) -> io::Result<Self> {
         let found = file.metadata()?;
         let kept = Kept::by_file_system_of(file)?;
-        let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        let created = created.and_then(|since| u64::try_from(since.as_nanos()).ok());
+        let created = created(file).and_then(|since| u64::try_from(since.as_nanos()).ok());
         Ok(Self {
             inode: if kept == Kept::Nothing { 0 } else { place(&found).1 },
             created: created.filter(|_| kept == Kept::InodeAndCreation).unwrap_or_default(),
@@ -99,11 +112,10 @@ impl Kept {
     #[cfg(target_os = "linux")]
     const fn by_magic(magic: u32) -> Self {
         match magic {
-            // ext4, XFS, ZFS and tmpfs.
-            0xef53 | 0x5846_5342 | 0x2fc1_2fc1 | 0x0102_1994 => Self::InodeAndCreation,
-            // btrfs and F2FS, which recover a synced file from a log that may lack its creation time. And overlayfs,
-            // where the node's own file is in the upper layer, on any of these.
-            0x9123_683e | 0xf2f5_2010 | 0x794c_7630 => Self::Inode,
+            // ext4, XFS, ZFS and tmpfs. And overlayfs, where the node's own file is in the upper layer, usually on ext4.
+            0xef53 | 0x5846_5342 | 0x2fc1_2fc1 | 0x0102_1994 | 0x794c_7630 => Self::InodeAndCreation,
+            // btrfs and F2FS, which recover a synced file from a log that may lack its creation time.
+            0x9123_683e | 0xf2f5_2010 => Self::Inode,
             _ => Self::Nothing,
         }
     }
@@ -276,6 +288,18 @@ mod tests {
     fn network_and_user_space_file_systems_are_not_relied_on() {
         let [nfs, fuse, plan_9, smb, fat] = [0x6969, 0x6573_5546, 0x0102_1997, 0xfe53_4d42, 0x4d44];
         assert_eq!([nfs, fuse, plan_9, smb, fat].map(Kept::by_magic), [Kept::Nothing; 5]);
+    }
+
+    #[test]
+    fn the_creation_time_is_the_one_that_earlier_releases_have_recorded() {
+        let file = tempfile::tempfile().unwrap();
+        let by_std = file
+            .metadata()
+            .unwrap()
+            .created()
+            .ok()
+            .map(|it| it.duration_since(std::time::UNIX_EPOCH).unwrap());
+        assert!(by_std.is_none_or(|time| created(&file) == Some(time)));
     }
 
     #[test]
