@@ -4,6 +4,7 @@
 pub use crate::kv::selection::{Selection, engines};
 #[cfg(feature = "leveldb")]
 pub use crate::log::leveldb::open_leveldb_with_fault;
+pub use crate::log::selection::open_remains;
 #[cfg(feature = "wal")]
 pub use crate::log::wal::{WalOptions, open_wal, open_wal_with_fault};
 #[cfg(feature = "sql")]

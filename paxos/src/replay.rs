@@ -12,7 +12,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::{
     core::batch,
-    recovery::poison::{self, Cause, Progress, Skips, scope},
+    recovery::{
+        digest::RecordedDigest,
+        poison::{self, Cause, Progress, Skips, scope},
+    },
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore, checkpoint},
     state_machine::{ApplyCommand, Chosen, MachineError, Persistent, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},
@@ -33,10 +36,13 @@ pub struct Replayed {
     pub chosen: Slot,
     /// The last slot that the store has an entry for.
     pub last: Slot,
-    /// Why the replay stopped before `last`: an entry is missing or damaged, or holds a poison command
+    /// Why the replay stopped before `last`: an entry is trimmed, missing or damaged, or holds a poison command
     /// (`paxos/book/library/service.md#poison-commands`) that has not been skipped. Later entries cannot be
     /// applied without it.
     pub gap: Option<String>,
+    /// A slot at which the node has recorded another digest than the replay gives. The machine is probably of another
+    /// release than the one that ran there.
+    pub differs_at: Option<Slot>,
 }
 
 /// Why a replay failed.
@@ -58,8 +64,8 @@ pub enum ReplayError {
         /// The machine's error.
         why: String,
     },
-    /// No intact snapshot covers the trimmed part of the log.
-    #[error("the log is trimmed up to slot {trimmed}, and no intact snapshot covers that slot")]
+    /// The log is trimmed, and neither a snapshot nor a database has any earlier state.
+    #[error("the log is trimmed up to slot {trimmed}, and there is no intact snapshot")]
     NoBeginning {
         /// The last trimmed slot.
         trimmed: Slot,
@@ -83,6 +89,9 @@ pub async fn replay(
     let last = recovered.index.keys().next_back().copied().unwrap_or_default().max(upto);
     let (mut progress, skips) = poison::load(snapshots, group)?;
     progress.count_failure();
+    let recorded = RecordedDigest::load(snapshots, group);
+    let mut differs_at =
+        recorded.filter(|it| it.is_contradicted && it.slot <= machine.reaches()).map(|it| it.slot);
     let mut gap = None;
     'log: while upto < last {
         let next = upto.next();
@@ -134,6 +143,12 @@ pub async fn replay(
                     }
                     Ok(applied) => applied?,
                 }
+                if let Some(recorded) = recorded.filter(|it| it.slot == slot && machine.reaches() == slot)
+                    && let Some(Ok(digests)) = machine.freeze_digest().map(|it| it.compute_all(&|| false))
+                    && !recorded.matches(&digests)
+                {
+                    differs_at = Some(slot);
+                }
             }
             upto = slot;
         }
@@ -142,7 +157,13 @@ pub async fn replay(
             break;
         }
     }
-    Ok(Replayed { upto: upto.max(machine.reaches()), chosen: recovered.hard_state.chosen, last, gap })
+    Ok(Replayed {
+        upto: upto.max(machine.reaches()),
+        chosen: recovered.hard_state.chosen,
+        last,
+        gap,
+        differs_at,
+    })
 }
 
 /// Why the `commands` of `slot` must not be applied. A replay that crashed like the node would recover nothing.
@@ -161,23 +182,27 @@ fn poison_at(slot: Slot, commands: &[ApplyCommand], progress: &Progress, skips: 
     commands.iter().any(is_suspect).then(|| alloc::format!("{}{often} while applying {place}", place.cause))
 }
 
-/// Brings the machine to the checkpoint or snapshot from which the log continues, and returns its header.
+/// Brings the machine to the newest checkpoint or snapshot, and returns its header. The log continues from there, unless
+/// the files are from different moments.
 pub(crate) fn start(
     snapshots: &dyn SnapshotStore,
     group: GroupId,
     trimmed: Slot,
     machine: &mut impl StateMachine,
 ) -> Result<SnapshotHeader, ReplayError> {
+    let newest = snapshots.newest(group)?.newest.unwrap_or_default();
+    // An outdated checkpoint is still better than an older snapshot.
+    let least = trimmed.min(newest.upto);
     let provenance = machine.persistent().and_then(Persistent::provenance);
     if let Some(own) = provenance.filter(|provenance| provenance.group == group)
         && let Some(checkpoints) = snapshots.checkpoints()
-        && let Some(header) = checkpoint::reopen::<ReplayError>(checkpoints, own, trimmed, machine)?
+        && let Some(header) = checkpoint::reopen::<ReplayError>(checkpoints, own, least, machine)?
     {
         return Ok(header);
     }
-    let newest = snapshots.newest(group)?.newest.unwrap_or_default();
-    if newest.upto < trimmed {
-        return Err(ReplayError::NoBeginning { trimmed });
+    if newest.upto < trimmed && newest.upto <= machine.reaches() {
+        let has_database = machine.reaches() > Slot::ZERO;
+        return has_database.then(SnapshotHeader::default).ok_or(ReplayError::NoBeginning { trimmed });
     }
     if newest.upto > machine.applied() {
         machine.restore(newest.upto, &mut *snapshots.open(group, newest.upto)?)?;

@@ -13,7 +13,7 @@ pub(crate) mod leveldb;
 #[cfg(feature = "memory")]
 mod memory;
 mod names;
-mod selection;
+pub(crate) mod selection;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 #[cfg(feature = "wal")]

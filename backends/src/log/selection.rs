@@ -33,6 +33,25 @@ pub fn open(backend: Backend, directory: &Path, owner: Owner) -> Result<Box<dyn 
     }
 }
 
+/// What is intact of a store that [`open`] would refuse or find damaged, for reading only. `None` if it is complete, or a
+/// plug-in's. This changes the files, so `copy` must be disposable.
+#[allow(unused_variables, clippy::unused_async, reason = "depends on the features")]
+pub async fn open_remains(
+    backend: Backend,
+    copy: &Path,
+    owner: Owner,
+) -> Result<Option<Box<dyn Storage>>, StorageError> {
+    Ok(match backend {
+        #[cfg(feature = "wal")]
+        Backend::Wal => super::wal::remains(copy, owner).await?.map(|it| Box::new(it) as _),
+        #[cfg(feature = "leveldb")]
+        Backend::LevelDb => super::leveldb::remains(copy, owner).await?.map(|it| Box::new(it) as _),
+        #[cfg(feature = "sqlite")]
+        Backend::Sqlite => super::sqlite::remains(copy, owner).await?.map(|it| Box::new(it) as _),
+        _ => None,
+    })
+}
+
 /// Locks `parent` as the backends of this crate do, and gives the plug-in a subdirectory.
 fn open_plugin(
     plugin: &StoragePlugin,

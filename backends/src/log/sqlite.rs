@@ -31,7 +31,8 @@ use sqlx::{
 };
 
 use crate::log::durable::{
-    Changes, Engine, Extent, Key, Ledger, Opening, Store, Visit, check_file, require, storage_by_store,
+    Changes, Engine, Extent, Key, Ledger, Opening, Remains, Store, Visit, check_file, ignore_damage, require,
+    storage_by_store,
 };
 
 const FILE: &str = "sqlite.db";
@@ -57,6 +58,8 @@ const PAGES_OF_ROW: u64 = 6;
 const PAGES_OF_COMMIT: u64 = 24;
 const COLUMNS: &str =
     "(grp INTEGER NOT NULL, slot INTEGER NOT NULL, record BLOB NOT NULL, PRIMARY KEY (grp, slot))";
+/// In how many groups a rescue gives up before it ends.
+const MAX_DAMAGED_GROUPS: usize = 2_048;
 const STATEMENT_CACHE: usize = 128;
 
 /// Storage in SQLite, in WAL mode with full syncs: one sync per write.
@@ -72,14 +75,12 @@ impl Sqlite {
     /// [`recover`](paxos::Storage::recover).
     pub fn open(directory: impl AsRef<Path>, owner: Owner) -> Result<Self, StorageError> {
         let directory = directory.as_ref();
-        let engine = SqliteEngine {
-            path: directory.join(FILE),
-            connection: None,
-            wal: directory.join(WAL),
-            max_wal_bytes: CHECKPOINT_BYTES,
-        };
-        Store::open(directory, "sqlite", owner, engine).map(Self)
+        Store::open(directory, "sqlite", owner, SqliteEngine::new(directory)).map(Self)
     }
+}
+
+pub(crate) async fn remains(directory: &Path, owner: Owner) -> Result<Option<Remains>, StorageError> {
+    Remains::find(directory, "sqlite", owner, SqliteEngine::new).await
 }
 
 /// The free space that the store needs to make progress. The WAL grows until a checkpoint copies it into the
@@ -101,6 +102,38 @@ pub(crate) struct SqliteEngine {
 }
 
 impl SqliteEngine {
+    fn new(directory: &Path) -> Self {
+        Self {
+            path: directory.join(FILE),
+            connection: None,
+            wal: directory.join(WAL),
+            max_wal_bytes: CHECKPOINT_BYTES,
+        }
+    }
+
+    /// Closing a connection that can write would checkpoint the intact part of the WAL, and delete the rest.
+    async fn connect_read_only(&mut self) -> Result<(), StorageError> {
+        let options =
+            SqliteConnectOptions::new().filename(&self.path).read_only(true).disable_statement_logging();
+        self.connection =
+            Some(options.connect().await.map_err(|error| storage_error("opening", &self.path, error))?);
+        Ok(())
+    }
+
+    /// Visits the rows of each group up to its first damaged page.
+    async fn scan_intact_rows(&mut self, visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        self.connect_read_only().await?;
+        let mut after = (STORE, i64::MIN);
+        for _ in 0..MAX_DAMAGED_GROUPS {
+            match self.scan_after(&mut after, visit).await {
+                Ok(()) => break,
+                failed => ignore_damage(failed)?,
+            }
+            after = (after.0.saturating_add(1), i64::MIN);
+        }
+        self.disconnect().await
+    }
+
     async fn connect(&mut self, is_new: bool) -> Result<(), StorageError> {
         let parent = self.path.parent().unwrap_or(Path::new(".")).to_owned();
         if let Some(space) = directory::disk_space(&parent) {
@@ -197,12 +230,21 @@ impl SqliteEngine {
     }
 
     async fn scan(&mut self, visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        self.scan_after(&mut (i64::MIN, i64::MIN), visit).await?;
+        self.check_structure().await
+    }
+
+    /// Advances `after` to each row that it visits.
+    async fn scan_after(
+        &mut self,
+        after: &mut (i64, i64),
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
         let statement = format!(
             "SELECT grp, slot, iif(length(record) <= {MAX_PAGED_BYTES}, record, NULL) FROM records \
              WHERE (grp, slot) > (?, ?) ORDER BY grp, slot LIMIT {PAGE_ROWS}"
         );
         let statement = AssertSqlSafe(std::sync::Arc::<str>::from(statement));
-        let mut after = (i64::MIN, i64::MIN);
         loop {
             let query = sqlx::query(AssertSqlSafe(std::sync::Arc::clone(&statement.0)));
             let rows = query.bind(after.0).bind(after.1).fetch_all(self.connection()?).await;
@@ -210,11 +252,11 @@ impl SqliteEngine {
             for row in &rows {
                 let columns = row.try_get(0).and_then(|group| Ok((group, row.try_get(1)?)));
                 let columns = columns.map_err(|error| storage_error("scanning", &self.path, error))?;
-                if columns <= after {
+                if columns <= *after {
                     let at = self.path.display();
                     return Err(StorageError::Corrupt(format!("{at}: rows are out of order")));
                 }
-                after = columns;
+                *after = columns;
                 if let Some(key) = key(columns) {
                     // Damage may also have changed the column's type. An empty record fails validation later.
                     let record = match (row.try_get::<Option<Vec<u8>>, _>(2), key) {
@@ -227,7 +269,7 @@ impl SqliteEngine {
                 }
             }
             if rows.len() < PAGE_ROWS {
-                return self.check_structure().await;
+                return Ok(());
             }
         }
     }
@@ -304,11 +346,7 @@ impl Engine for SqliteEngine {
                 self.path.display()
             )));
         }
-        // Closing a connection that can write would checkpoint the intact part of the WAL, and delete the rest.
-        let options =
-            SqliteConnectOptions::new().filename(&self.path).read_only(true).disable_statement_logging();
-        self.connection =
-            Some(options.connect().await.map_err(|error| storage_error("opening", &self.path, error))?);
+        self.connect_read_only().await?;
         let scanned = self.scan(visit).await;
         self.disconnect().await?;
         // Such a connection cannot delete the files that it has created.
@@ -317,6 +355,15 @@ impl Engine for SqliteEngine {
             drop(fs::remove_file(&self.wal));
         }
         scanned.map(|()| Vec::new())
+    }
+
+    /// A WAL fits the database only if no checkpoint lies between their copies, so this also reads the database alone.
+    async fn scavenge(&mut self, _: Opening, visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        ignore_damage(self.scan_intact_rows(visit).await)?;
+        ignore_damage(
+            fs::remove_file(&self.wal).map_err(|error| StorageError::io("removing the WAL", error)),
+        )?;
+        self.scan_intact_rows(visit).await
     }
 
     async fn start(&mut self, _: &Ledger) -> Result<(), StorageError> {

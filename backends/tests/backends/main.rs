@@ -1,6 +1,7 @@
 //! All backends against the same tests: conformance, crashes, damage, and full disks.
 
 mod conformance;
+mod copies;
 mod crash;
 mod damage;
 mod disk_full;

@@ -10,8 +10,9 @@
 //! never held against it. Any message may be lost: a replica requests rounds until one has verified it.
 //!
 //! If digests are slow to compute, the interval grows to 200 times the slowest replica's computation time, so
-//! comparisons take under 1% of the time.
+//! comparisons take under 1% of the time. A service's replica also keeps a [`record`] of its own last digest.
 
+mod record;
 mod relation;
 mod rounds;
 mod scans;
@@ -20,7 +21,8 @@ mod vote;
 
 use std::{boxed::Box, collections::VecDeque, string::String, time::Duration, vec::Vec};
 
-pub(super) use self::{relation::Depth, vote::Vote};
+pub(crate) use self::record::DigestRecord;
+pub(super) use self::{record::Replay, relation::Depth, vote::Vote};
 use self::{
     relation::{Coverage, Relation, is_same_release},
     rounds::{MAX_ROUNDS, Rounds, Verdict},
@@ -59,6 +61,7 @@ const MIN_SILENCE: Duration = Duration::from_secs(30);
 pub(super) struct Audit {
     rounds: Rounds,
     seekers: Seekers,
+    record: DigestRecord,
     /// Set from the freeze of a digest until its result.
     computation: Option<CancelOnDrop>,
     /// The slot of the newest comparison that has a result.
@@ -84,7 +87,9 @@ struct StandbyReport {
 pub(super) enum Finding {
     Round(Ruling),
     /// The machine is replaying the whole log, and has reached a membership without this disk.
-    Replay,
+    NewDisk,
+    /// The machine has reached the slot of the recorded digest.
+    Replayed(Replay),
     NoDigest,
     NoPeerReports,
 }
@@ -126,10 +131,11 @@ impl Match {
 
 impl Audit {
     /// `is_empty` says whether the machine has applied nothing.
-    pub(super) const fn new(own: NodeId, is_empty: bool, now: Time) -> Self {
+    pub(super) const fn new(own: NodeId, is_empty: bool, record: DigestRecord, now: Time) -> Self {
         Self {
             rounds: Rounds::new(own, History::new(is_empty), now),
             seekers: Seekers::NONE,
+            record,
             computation: None,
             compared: Slot::ZERO,
             own: None,
@@ -141,7 +147,14 @@ impl Audit {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.rounds.deadline().into_iter().chain(self.wake_at).chain(self.silent_at).min()
+        [self.rounds.deadline(), self.record.deadline(), self.wake_at, self.silent_at]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    pub(super) fn record_digests(&mut self, now: Time) {
+        self.record.enable(now);
     }
 
     pub(super) fn on_membership<I: Io>(&self, cx: &Context<'_, I>) -> Option<Finding> {
@@ -149,7 +162,7 @@ impl Audit {
         let is_new_disk =
             cx.group.membership.member(node).is_none_or(|own| own.storage.is_some_and(|it| it != storage));
         let is_replay = is_new_disk && self.rounds.history.is_unchecked_replay();
-        (is_replay && !cx.group.has_left()).then_some(Finding::Replay)
+        (is_replay && !cx.group.has_left()).then_some(Finding::NewDisk)
     }
 
     /// Whether a job may be reading the machine's state.
@@ -223,6 +236,9 @@ impl Audit {
     pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>, awaited: Option<Depth>) -> Option<Finding> {
         self.rounds.set_awaited(cx.now, awaited);
         self.advance(cx);
+        if let Some(slot) = self.record.poll(cx) {
+            cx.machine.steps.push(Step::Digest(Round::local(slot)));
+        }
         // Without a leader, the silence may be this replica's own.
         self.silent_at = self.silent_at.filter(|_| awaited.is_some() && cx.group.leader.is_some());
         self.silent_at.take_if(|at| *at <= cx.now).map(|_| Finding::NoPeerReports)
@@ -325,6 +341,10 @@ impl Audit {
 
     /// Queues a digest if a round waits for the entry at `slot`, which has just been given to the machine.
     pub(super) fn on_entry<I: Io>(&mut self, cx: &mut Context<'_, I>, slot: Slot) {
+        self.record.note_entry(cx.now);
+        if self.record.unchecked_slot() == Some(slot) {
+            cx.machine.steps.push(Step::Digest(Round::local(slot)));
+        }
         if let Some(round) = self.rounds.on_entry(slot) {
             cx.machine.steps.push(Step::Digest(round));
         }
@@ -335,7 +355,7 @@ impl Audit {
         if self.begin(cx, round)
             && let Some(machine) = cx.machine.get()
         {
-            let frozen = Frozen::of(machine, round, self.inquiry.take(), || cx.io.clock());
+            let frozen = Frozen::of(machine, round, self.take_inquiry(round), || cx.io.clock());
             self.compute(cx, round, frozen);
         }
     }
@@ -345,7 +365,7 @@ impl Audit {
         if self.begin(cx, round)
             && let Some(machine) = cx.machine.lend()
         {
-            let inquiry = self.inquiry.take();
+            let inquiry = self.take_inquiry(round);
             cx.io.spawn(Job::new(JobKind::FreezeDigest, move |runner| {
                 let frozen = Box::new(Frozen::of(&*machine, round, inquiry, runner.clock));
                 runner.report(Done::DigestFrozen { machine, round, frozen });
@@ -353,12 +373,18 @@ impl Audit {
         }
     }
 
-    /// Starts a computation, unless one is running or the machine has missed the round's slot.
+    fn take_inquiry(&mut self, round: Round) -> Option<(NodeId, Inquiry)> {
+        self.inquiry.take_if(|_| round != Round::local(round.slot))
+    }
+
+    /// Starts a computation, unless one is running, the machine has missed the round's slot, or the check of a replay
+    /// comes first.
     fn begin<I: Io>(&mut self, cx: &Context<'_, I>, round: Round) -> bool {
         let is_at_slot =
             cx.machine.is_at(round.slot) || planted::is(Bug::DigestAtWrongSlot) && cx.machine.get().is_some();
         let begins = is_at_slot
             && self.computation.is_none()
+            && self.record.unchecked_slot().is_none_or(|slot| round == Round::local(slot))
             && (cx.group.is_compared() || self.inquiry.is_some() || cx.machine.is_on_standby());
         if begins {
             self.computation = Some(CancelOnDrop::default());
@@ -383,6 +409,11 @@ impl Audit {
     ) -> Option<Finding> {
         if self.computation.take().is_some_and(|computation| computation.is_cancelled()) {
             return None;
+        }
+        let computed = report.as_ref().ok().and_then(|it| it.map(|(report, digests)| (digests, report.cost)));
+        let replay = self.record.on_digest(cx, round.slot, computed);
+        if round == Round::local(round.slot) {
+            return replay.map(Finding::Replayed);
         }
         let Identity { node, storage, .. } = cx.group.identity;
         let is_withheld = !cx.group.is_compared();

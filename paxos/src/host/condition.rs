@@ -18,7 +18,8 @@ pub enum Condition {
     Waiting,
     /// Its state machine has stopped before a [poison](crate::Group::poison) command.
     Paused,
-    /// Its state was rebuilt or repaired, and has not been compared with a peer's yet. It does not become a voter.
+    /// Its state was rebuilt or repaired, and has not been compared with a peer's yet, so it does not become a voter. Or
+    /// another executable is replaying its log.
     Unconfirmed,
     /// It votes, but its database has lost its checksums, so its rows must first be compared with a peer's.
     Unverified,
@@ -29,7 +30,7 @@ pub enum Condition {
         /// Nothing else is wrong, and it stays on standby until more nodes are upgraded.
         awaits_upgrade: bool,
     },
-    /// It votes, but its state is outvoted or damaged, and awaits a repair or an operator.
+    /// It votes, but its state is outvoted, damaged or rewritten by a replay, and awaits a repair or an operator.
     Withheld,
     /// Its files are a copy, which may lack earlier votes. It votes once every other voter has answered, or after
     /// [`trust_copy`](crate::node::trust_copy).
@@ -105,7 +106,7 @@ impl Condition {
         self.is_running() && !matches!(self, Self::Copied | Self::FilesLost)
     }
 
-    /// Whether a backup may take the state as it is, if no replica serves. This condition can last, and on all of them.
+    /// Whether an operator may rescue the state as it is. This condition can last, and on all of them.
     pub const fn allows_rescue(self) -> bool {
         matches!(
             self,

@@ -29,7 +29,7 @@ const MAX_APPLY_TIME: Duration = Duration::from_millis(5);
 pub(crate) const STANDBY_REFUSAL: &str = "this replica is on standby during an upgrade; use another node";
 pub(crate) const DISPUTE_REFUSAL: &str = "the replicas differ, and no majority confirms this one; an operator must choose a state with 'member adopt'";
 pub(crate) const FILES_LOST_REFUSAL: &str =
-    "this node has lost its files; use another node, or save a backup before you stop it";
+    "this node has lost its files; use another node, or run 'backup save --rescue' before you stop it";
 
 /// The configuration of a host.
 pub(crate) struct Settings {
@@ -89,6 +89,8 @@ pub(super) struct GroupView {
     pub(super) do_releases_differ: bool,
     /// The state is withheld, but not being replaced, so a later round may clear it.
     pub(super) is_suspended: bool,
+    /// The state may not be the one that the previous executable had. A snapshot would make that permanent.
+    pub(super) doubts_replay: bool,
 }
 
 impl GroupView {

@@ -9,7 +9,7 @@ use super::{
     alarms::{self, Incidents},
     any_machine::AnyMachine,
     applying::{Applying, withhold_replies},
-    audit::Audit,
+    audit::{Audit, DigestRecord},
     commit_syncs::CommitSyncs,
     condition::Condition,
     context::{Base, Budget, Context, GroupView, Settings},
@@ -67,6 +67,7 @@ pub(crate) struct Setup<'a> {
     pub(crate) guard: Arc<Guard>,
     pub(crate) evidence: EvidenceStore,
     pub(crate) repair: RepairRecord,
+    pub(crate) digest: DigestRecord,
     /// Set if the files are an unconfirmed copy: the file that an operator deletes to let them vote.
     pub(crate) copied: Option<String>,
 }
@@ -115,6 +116,7 @@ impl<C> Host<C> {
             guard,
             mut evidence,
             repair,
+            digest,
             copied,
         } = setup;
         let health = Arc::clone(&guard.health);
@@ -165,7 +167,7 @@ impl<C> Host<C> {
         } else {
             Machine::new(machine)
         };
-        let repair = Repair::new(repair, files, &replica, identity, now);
+        let repair = Repair::new(repair, files, digest.replay(), &replica, identity, now);
         let membership = status.membership;
         let mut group = GroupView {
             id,
@@ -179,6 +181,7 @@ impl<C> Host<C> {
             is_disputed: false,
             do_releases_differ: false,
             is_suspended: false,
+            doubts_replay: false,
         };
         repair.show(now, &mut group);
         if !identity.storage.is_witness() {
@@ -194,7 +197,7 @@ impl<C> Host<C> {
             reads: Reads::new(offload),
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
             commit_syncs: CommitSyncs::default(),
-            audit: Audit::new(identity.node, machine.is_at(Slot::ZERO), now),
+            audit: Audit::new(identity.node, machine.is_at(Slot::ZERO), digest, now),
             repair,
             standby: Standby::default(),
             evidence,
@@ -334,7 +337,10 @@ impl<C> Host<C> {
             Event::Adopt(donor) => parts.repair.adopt(cx, donor),
             Event::Keep => parts.repair.keep(cx),
             Event::Dismiss => parts.repair.dismiss(cx),
+            Event::RecordDigests => parts.audit.record_digests(now),
             Event::StopApplying => {
+                // Saving a large state takes long enough for a leader to hand back for priority or balance.
+                cx.replica.avoid_leading(true);
                 cx.step(Input::HoldApply(true));
                 self.final_slot = Some(cx.replica.status(now).applied);
             }

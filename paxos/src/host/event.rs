@@ -73,7 +73,9 @@ pub(crate) enum Event {
     Keep,
     /// A user ends the report of the states that were replaced.
     Dismiss,
-    /// The node shuts down. The machine gets no further entries, so that a checkpoint covers all that it has applied.
+    /// The machine is a service, whose digests are recorded from now on.
+    RecordDigests,
+    /// The node shuts down. The machine gets no further entries, so that a snapshot covers all that it has applied.
     StopApplying,
     /// Why the node has lost its files, or `None` once they are back.
     FilesLost(Option<String>),

@@ -44,6 +44,8 @@ pub(crate) enum JobKind {
     SaveEvidence,
     /// Stores whether the state awaits a repair.
     SaveRepair,
+    /// Stores the last digest of the state.
+    SaveDigest,
     SetAside,
 }
 

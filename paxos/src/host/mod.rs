@@ -90,6 +90,7 @@ mod waiting;
 
 pub(crate) use self::{
     any_machine::AnyMachine,
+    audit::DigestRecord,
     context::{Budget, DISPUTE_REFUSAL, FILES_LOST_REFUSAL, STANDBY_REFUSAL, Settings},
     cycle::{Host, Setup},
     end::End,

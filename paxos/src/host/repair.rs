@@ -38,7 +38,7 @@ use self::{
 };
 use super::{
     alarms,
-    audit::{Depth, Finding},
+    audit::{Depth, Finding, Replay},
     condition::Condition,
     context::{Context, GroupView},
     end::End,
@@ -89,6 +89,7 @@ impl Repair {
     pub(super) fn new(
         record: RepairRecord,
         files: Option<Box<dyn FileCheck>>,
+        replay: Replay,
         replica: &Replica,
         own: Identity,
         now: Time,
@@ -100,6 +101,7 @@ impl Repair {
         } else if owes_verification {
             state.trust = state.trust.after(&Evidence::ChecksumsLost, now);
         }
+        state.trust = state.trust.after(&Evidence::Replayed(replay), now);
         Self {
             state,
             record,
@@ -155,6 +157,7 @@ impl Repair {
     pub(super) fn show(&self, now: Time, group: &mut GroupView) {
         let condition = self.state.condition();
         group.is_suspended = self.state.pending().is_none() && !condition.serves();
+        group.doubts_replay = self.state.trust.doubts_replay();
         let health = &group.health;
         let text = |case: &Case| {
             format!("serves a damaged state, because no other voter has a healthy one: {}", case.finding.why)
@@ -219,8 +222,9 @@ impl Repair {
         let evidence = match finding {
             Some(Finding::Round(ruling)) if cx.group.is_compared() => Evidence::Round(ruling),
             // A replica that had a log is only applying an old membership again.
-            Some(Finding::Replay) if self.is_blank => Evidence::Replay,
-            Some(Finding::Round(_) | Finding::Replay) | None => return,
+            Some(Finding::NewDisk) if self.is_blank => Evidence::NewDisk,
+            Some(Finding::Round(_) | Finding::NewDisk) | None => return,
+            Some(Finding::Replayed(replay)) => Evidence::Replayed(replay),
             Some(Finding::NoDigest) => Evidence::NothingToCompare,
             Some(Finding::NoPeerReports) => Evidence::NoPeerReports,
         };

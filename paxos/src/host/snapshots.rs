@@ -140,8 +140,10 @@ impl Snapshots {
         }
         // A disputed state may be the right one, and another release may not replay it.
         let health = &cx.group.health;
-        let is_only_suspended =
-            cx.group.is_suspended && !health.has(Cause::Paused) && !health.has(Cause::Standby);
+        let is_only_suspended = cx.group.is_suspended
+            && !cx.group.doubts_replay
+            && !health.has(Cause::Paused)
+            && !health.has(Cause::Standby);
         if let Some((_, why)) = cx.group.refusal(Need::Recent).filter(|_| !is_only_suspended) {
             return Some(SnapshotError::Stopped(why));
         }
@@ -219,6 +221,9 @@ impl Snapshots {
     ) -> Result<Box<dyn SnapshotSource>, SnapshotError> {
         if let Some(why) = &self.off {
             return Err(SnapshotError::Off(why.clone()));
+        }
+        if cx.group.doubts_replay {
+            return Err(SnapshotError::Unready { upto });
         }
         let is_at_slot =
             cx.machine.is_at(upto) || cx.group.is_witness() || planted::is(Bug::FreezeOvertakesApply);

@@ -39,7 +39,7 @@ pub struct Differences {
     pub sets: Vec<Vec<NodeId>>,
     /// Up to 20 places that differ, each with its value in each of `sets`. Long texts are shortened.
     pub places: Vec<(String, Vec<Option<String>>)>,
-    /// The replicas in `sets` that are outvoted, damaged or on standby, and so provide no state to adopt.
+    /// The replicas in `sets` that are outvoted, damaged, rewritten by a replay or on standby, and so provide no state to adopt.
     pub withheld: Vec<NodeId>,
     /// The members that could not be compared, each with the reason.
     pub missing: Vec<(NodeId, String)>,
@@ -80,7 +80,7 @@ impl Group {
         }
     }
 
-    /// Chooses this replica's state, so that the others can [adopt](Self::adopt_state) it although it is outvoted. It
+    /// Chooses this replica's state, so that the others can [adopt](Self::adopt_state) it although it is withheld. It
     /// serves as soon as no other state has a majority. No vote replaces it until it has had a majority itself.
     ///
     /// # Errors
@@ -130,7 +130,8 @@ impl Group {
         let members = self.members_with_state();
         if members == [self.node()] {
             let slot = self.status_without_digest().await.applied;
-            return Ok(Differences { slot, sets: [members].into(), ..Differences::default() });
+            let withheld = self.0.health.has(Cause::Withheld).then(|| self.node()).into_iter().collect();
+            return Ok(Differences { slot, withheld, sets: [members].into(), ..Differences::default() });
         }
         let mut scope = Scope::default();
         let mut previous: Option<Differences> = None;

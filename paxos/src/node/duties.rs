@@ -16,7 +16,7 @@ use super::{
 use crate::{
     core::Append,
     error::{ProposeError, ReadError},
-    host::{Commands, Query, Read},
+    host::{self, Commands, Query, Read},
     types::Slot,
 };
 
@@ -62,8 +62,13 @@ impl Group {
         answer.await == Ok(true)
     }
 
-    /// Makes a graceful shutdown end with a checkpoint.
-    pub(crate) fn require_final_checkpoint(&self) {
-        self.0.needs_final_checkpoint.store(true, Relaxed);
+    /// Makes a graceful shutdown end with a snapshot or a checkpoint.
+    pub(crate) fn save_at_shutdown(&self) {
+        self.0.saves_at_shutdown.store(true, Relaxed);
+    }
+
+    /// Makes a later start check its replay of the log, if it runs another executable.
+    pub(crate) fn record_digests(&self) {
+        self.0.notify(Event::Host(host::Event::RecordDigests));
     }
 }

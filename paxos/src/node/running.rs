@@ -47,7 +47,7 @@ use crate::{
 };
 
 /// A disk or a state machine that hangs delays a shutdown by this much.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(10);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running node, which hosts groups. The `Node`s of `paxos-server` and of `kvstore` each contain one.
 ///
@@ -250,8 +250,8 @@ impl Node {
 
     /// Shuts the node down gracefully.
     ///
-    /// It transfers leadership to other nodes (for at most [`Config::max_hand_over`](super::Config::max_hand_over)), stops accepting
-    /// proposals, answers pending requests, and closes the transport and then the store. When it returns, the
+    /// It transfers leadership to other nodes (for at most [`Config::max_hand_over`](super::Config::max_hand_over)), saves the state
+    /// of each [service](crate::service::Replica) (for at most 10 s), stops accepting proposals, answers pending requests, and closes the transport and then the store. When it returns, the
     /// store can be opened again. A [removal](Self::remove_group) that is under way has 10 s to complete.
     ///
     /// It does not wait for a state machine that has [stalled](PoisonState::Stalled), and returns an error
@@ -263,7 +263,7 @@ impl Node {
 
     async fn close(mut self) -> Result<(), NodeError> {
         self.transfer_leaderships().await;
-        self.save_final_checkpoints().await;
+        self.save_states().await;
         let removed = self.finish_removals().await;
         self.stop_tasks();
         let groups = std::mem::take(&mut *lock(&self.groups));
@@ -293,24 +293,25 @@ impl Node {
         self.router.close();
     }
 
-    /// A database that is ahead of its checkpoint does not execute its commands again, which would lose their replies.
-    async fn save_final_checkpoints(&self) {
+    /// Without this, the next release would execute the latest commands again with its own `apply`. A database would
+    /// not execute them, and so lose their replies.
+    async fn save_states(&self) {
         let mut saves = JoinSet::new();
         for group in self.groups() {
-            if !group.0.needs_final_checkpoint.load(Relaxed) || group.poison().borrow().is_some() {
+            if !group.0.saves_at_shutdown.load(Relaxed) || group.poison().borrow().is_some() {
                 continue;
             }
             group.suspend_requests(true);
             group.0.notify(Event::Host(host::Event::StopApplying));
             saves.spawn(async move {
                 if let Err(error) = group.save_snapshot().await {
-                    tracing::info!(group = %group.id(), %error, "no checkpoint was saved before the shutdown");
+                    tracing::info!(group = %group.id(), %error, "the state was not saved before the shutdown");
                 }
             }.boxed());
         }
-        if tokio::time::timeout(CHECKPOINT_TIMEOUT, saves.join_all()).await.is_err() {
+        if tokio::time::timeout(SAVE_TIMEOUT, saves.join_all()).await.is_err() {
             tracing::warn!(
-                "the checkpoints before the shutdown have timed out; the latest replies are lost, as in a crash"
+                "saving the state has taken too long, so the next start replays the log, as after a crash"
             );
         }
     }

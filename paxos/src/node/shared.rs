@@ -75,7 +75,7 @@ pub(super) struct Shared {
     /// See `GroupExt::catch_up_before_stale_reads`.
     pub(super) may_be_behind: AtomicBool,
     /// Whether the machine has state that only a checkpoint keeps through a restart.
-    pub(super) needs_final_checkpoint: AtomicBool,
+    pub(super) saves_at_shutdown: AtomicBool,
     pub(super) recovered_upto: Slot,
     pub(super) awaiting: Mutex<Awaiting>,
     /// Set before the condition shows the end, if the state machine has failed.

@@ -60,8 +60,8 @@ use crate::{
     alarm::Alarms,
     core::Start,
     host::{
-        AnyMachine, EvidenceStore, GroupMetadata, Health, Host, Loaded, RepairRecord, Settings, Setup,
-        poison::Guard,
+        AnyMachine, DigestRecord, EvidenceStore, GroupMetadata, Health, Host, Loaded, RepairRecord, Settings,
+        Setup, poison::Guard,
     },
     metrics::NodeMetrics,
     recovery::{
@@ -459,7 +459,7 @@ impl Node {
             self.log_damage(group, &damaged, &in_force);
         }
         let reached = if distrusted.is_some() { Slot::ZERO } else { machine.reaches() };
-        let (guard, evidence, repair) =
+        let (guard, evidence, repair, digest) =
             self.open_metadata(group, reached, tail.last().map_or(chosen, |(slot, _)| *slot)).await?;
         let start = Start {
             group,
@@ -497,6 +497,7 @@ impl Node {
             guard: guard.clone(),
             evidence,
             repair,
+            digest,
             copied: self.environment.files.wait_file(group),
         };
         let host = Host::new(self.environment.clock.now(), setup)
@@ -511,14 +512,17 @@ impl Node {
         group: GroupId,
         reached: Slot,
         stored: Slot,
-    ) -> Result<(Guard, EvidenceStore, RepairRecord), NodeError> {
+    ) -> Result<(Guard, EvidenceStore, RepairRecord, DigestRecord), NodeError> {
         let store = self.environment.snapshots.clone();
         let node = self.environment.identity.node;
         let open = move || {
             let metadata = GroupMetadata::new(store.as_ref(), group);
             let guard =
                 Guard::open(metadata.clone(), Arc::new(Health::new(node, group)), reached, stored, boot_id());
-            guard.map(|guard| (guard, EvidenceStore::open(metadata.clone()), RepairRecord::open(metadata)))
+            let digest = DigestRecord::open(metadata.clone(), *super::executable::BUILD, reached);
+            guard.map(|guard| {
+                (guard, EvidenceStore::open(metadata.clone()), RepairRecord::open(metadata), digest)
+            })
         };
         Ok(self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??)
     }
@@ -741,7 +745,7 @@ impl Node {
             is_suspended: AtomicBool::new(false),
             may_be_behind: AtomicBool::new(false),
             admits_clients: OnceLock::new(),
-            needs_final_checkpoint: AtomicBool::new(false),
+            saves_at_shutdown: AtomicBool::new(false),
             recovered_upto: status.replica.last,
             awaiting: Mutex::default(),
             remains: OnceLock::new(),

@@ -1,5 +1,7 @@
 //! How a replica gets a state that matches its log: at a start, at a poison command, and when replicas differ.
 
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+pub(crate) mod digest;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code, unreachable_pub))]
 pub(crate) mod fence;
 #[cfg(feature = "runtime")]

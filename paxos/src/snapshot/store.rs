@@ -157,6 +157,8 @@ pub enum Metadata {
     Evidence,
     /// Whether the replica's state is wrong or disputed, and whether a vote has replaced one.
     Repair,
+    /// The last digest of a service's state, which a replay by another executable must reproduce.
+    Digest,
 }
 
 impl Metadata {

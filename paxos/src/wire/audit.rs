@@ -41,6 +41,11 @@ pub(crate) struct Round {
 }
 
 impl Round {
+    /// A digest that a replica computes only for itself. A leader's nonce is its uptime, so it is never 0.
+    pub(crate) const fn local(slot: Slot) -> Self {
+        Self { slot, nonce: 0 }
+    }
+
     pub(crate) const fn full(self) -> Self {
         Self { nonce: self.nonce | FULL, ..self }
     }

@@ -214,7 +214,7 @@ fn encode_identity(backend: &str, identity: Identity) -> String {
     format!("{fields}checksum {checksum:08x}\n")
 }
 
-fn read_identity(path: &Path, backend: &'static str) -> Result<Option<Identity>, StorageError> {
+pub(super) fn read_identity(path: &Path, backend: &'static str) -> Result<Option<Identity>, StorageError> {
     let file = path.join(IDENTITY);
     let mut bytes = Vec::new();
     let read = directory::with_descriptors(|| File::open(&file))

@@ -9,6 +9,7 @@ mod changes;
 mod directory;
 mod group_map;
 mod ledger;
+mod remains;
 mod slots;
 mod space;
 #[cfg(test)]
@@ -30,10 +31,13 @@ use paxos::{
     storage::{Finding, Owner, Recovered, Storage, StorageError, WriteBatch, next_incarnation},
 };
 
+#[cfg(any(feature = "leveldb", feature = "sqlite"))]
+pub(crate) use self::remains::ignore_damage;
 pub(crate) use self::{
     changes::{Changes, Key},
     group_map::GroupMap,
     ledger::Ledger,
+    remains::Remains,
     slots::SlotMap,
     space::{Extent, require},
 };
@@ -92,6 +96,16 @@ pub(crate) trait Engine: Send + 'static {
         opening: Opening,
         visit: &mut Visit<'_>,
     ) -> impl Future<Output = Result<Vec<Finding>, StorageError>> + Send;
+
+    /// Like [`load`](Self::load), for files that may be from different moments. It passes all records that it can find,
+    /// in any order, and may change the files. The engine is dropped afterwards.
+    fn scavenge(
+        &mut self,
+        opening: Opening,
+        visit: &mut Visit<'_>,
+    ) -> impl Future<Output = Result<(), StorageError>> + Send {
+        async move { self.load(opening, visit).await.map(drop) }
+    }
 
     /// Prepares for commits, once the loaded records have been accepted.
     fn start(&mut self, _: &Ledger) -> impl Future<Output = Result<(), StorageError>> + Send {

@@ -98,7 +98,7 @@ impl Loaded {
         if store.commit < last_synced {
             return Err(StorageError::Corrupt(format!(
                 "{directory} was rolled back, or has lost its newest entries: commit {last_synced} was durable, the last \
-                 one found is {}; see paxos/book/operations/recovery.md#rebuild-a-node",
+                 one found is {}; see paxos/book/operations/recovery.md#rebuild-a-node, or #a-copy-of-a-running-node",
                 store.commit
             )));
         }

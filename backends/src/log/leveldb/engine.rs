@@ -21,7 +21,9 @@ use super::{
     manifest::{Counters, Manifest, TableFile, is_intact},
     tables::Tables,
 };
-use crate::log::durable::{Changes, Engine, Extent, Key, Ledger, Opening, Visit, check_file, require};
+use crate::log::durable::{
+    Changes, Engine, Extent, Key, Ledger, Opening, Visit, check_file, ignore_damage, require,
+};
 
 /// The size at which the head becomes a table.
 const TABLE_BYTES: u64 = 8 << 20;
@@ -73,6 +75,11 @@ fn numbered(name: &str) -> Option<(u64, &str)> {
     let (number, extension) =
         name.split_once('.').filter(|(_, it)| matches!(*it, "log" | "ldb" | "dbtmp"))?;
     Some((number.parse().ok()?, extension))
+}
+
+/// A number that is above those of all these files, and no less than `least`.
+fn next_file(names: &[String], least: u64) -> u64 {
+    names.iter().filter_map(|name| numbered(name)?.0.checked_add(1)).fold(least, u64::max)
 }
 
 fn is_needed_log(name: &str, counters: Counters) -> bool {
@@ -213,8 +220,7 @@ impl Engine for LevelDbEngine {
         let Manifest { mut counters, mut tables } = self.read_manifest(opening)?;
         self.table_bytes = table_bytes(&self.files.path);
         let mut logs = self.files.list()?;
-        let numbers = logs.iter().filter_map(|name| numbered(name)?.0.checked_add(1));
-        counters.next_file = numbers.fold(counters.next_file, u64::max);
+        counters.next_file = next_file(&logs, counters.next_file);
         logs.retain(|name| is_needed_log(name, counters));
         let loading = self.loading.insert(Loading {
             first_new_file: counters.next_file,
@@ -226,6 +232,26 @@ impl Engine for LevelDbEngine {
         loading.deleted = self.tables.load(tables, visit)?;
         loading.counters = recovered.counters;
         Ok(Vec::new())
+    }
+
+    /// The manifest may name other files than there are, so this reads all logs and tables.
+    async fn scavenge(&mut self, _: Opening, visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        // Each file gets its own `Files`, which do nothing after an error.
+        let files = || Files::new(self.files.path.clone(), u64::MAX);
+        let list = || files().list();
+        for log in list()?.into_iter().filter(|name| is_needed_log(name, Counters::default())) {
+            let next_file = next_file(&list()?, 2);
+            let counters = Counters { next_file, ..Counters::default() };
+            ignore_damage(Head::open(&files(), counters, vec![log]).and_then(Head::finish))?;
+        }
+        for name in list()? {
+            if let Some((number, "ldb")) = numbered(&name) {
+                let table =
+                    TableFile { level: 0, number, bytes: files().size(&name)?, bounds: Default::default() };
+                ignore_damage(Tables::new(files()).load(vec![table], visit))?;
+            }
+        }
+        Ok(())
     }
 
     async fn start(&mut self, ledger: &Ledger) -> Result<(), StorageError> {

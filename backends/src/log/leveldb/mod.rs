@@ -24,7 +24,7 @@ use paxos::storage::{Owner, StorageError};
 
 use self::engine::LevelDbEngine;
 pub(crate) use self::engine::working_bytes;
-use crate::log::durable::{Store, storage_by_store};
+use crate::log::durable::{Remains, Store, storage_by_store};
 
 /// Durable storage in LevelDB, with one synced log append per write.
 ///
@@ -41,6 +41,11 @@ impl LevelDb {
     pub fn open(directory: impl AsRef<Path>, owner: Owner) -> Result<Self, StorageError> {
         open_leveldb_with_fault(directory, owner, u64::MAX)
     }
+}
+
+pub(crate) async fn remains(directory: &Path, owner: Owner) -> Result<Option<Remains>, StorageError> {
+    let engine = |directory: &Path| LevelDbEngine::new(directory.join("leveldb"), u64::MAX);
+    Remains::find(directory, "leveldb", owner, engine).await
 }
 
 /// Like [`LevelDb::open`], but LevelDB's file operation number `call`, counted from 0, fails with an I/O error.

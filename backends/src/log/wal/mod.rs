@@ -34,7 +34,7 @@ use paxos::storage::{Owner, StorageError};
 
 pub(crate) use self::log::WORKING_BYTES;
 use self::{blocks::BLOCK_BYTES, disk::Disk, log::Log};
-use crate::log::durable::{Store, storage_by_store};
+use crate::log::durable::{Remains, Store, storage_by_store};
 
 /// Storage in a write-ahead log. Each batch costs one write and one sync of a preallocated file. Writes
 /// bypass the page cache (`O_DIRECT`) if the filesystem supports it.
@@ -80,6 +80,12 @@ impl Wal {
     pub fn open(directory: impl AsRef<Path>, owner: Owner) -> Result<Self, StorageError> {
         open_wal(directory, owner, WalOptions::default())
     }
+}
+
+pub(crate) async fn remains(directory: &Path, owner: Owner) -> Result<Option<Remains>, StorageError> {
+    let segment_bytes = WalOptions::default().segment_bytes;
+    let log = |directory: &Path| Log::new(directory.join("wal"), segment_bytes, Disk::failing_at(u64::MAX));
+    Remains::find(directory, "wal", owner, log).await
 }
 
 /// Like [`Wal::open`], with the given options.

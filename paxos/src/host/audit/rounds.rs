@@ -21,7 +21,7 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a digest is this multiple of the time that it took to compute, so digests use at most 0.5%
 /// of the slowest replica's time.
-const COST_FACTOR: u32 = 200;
+pub(super) const COST_FACTOR: u32 = 200;
 const MAX_BACKOFF: Duration = Duration::from_mins(1);
 /// How many rounds are remembered, for replicas that lag.
 pub(super) const MAX_ROUNDS: usize = 8;

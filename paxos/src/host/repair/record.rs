@@ -146,10 +146,16 @@ impl Saved {
             Trust::Disputed { .. } => Some(SavedTrust::Disputed),
             Trust::Chosen { is_outvoted, .. } => Some(SavedTrust::Chosen { is_outvoted }),
             Trust::Abandoned => Some(SavedTrust::Abandoned),
-            // The database itself remembers that it is unverified.
-            Trust::Confirmed | Trust::Unverified | Trust::Challenged { .. } | Trust::Outvoted { .. } => None,
+            // The database itself remembers that it is unverified, and each start checks its own replay.
+            Trust::Confirmed
+            | Trust::Replaying
+            | Trust::Rewritten(_)
+            | Trust::Unverified
+            | Trust::Challenged { .. }
+            | Trust::Outvoted { .. } => None,
         };
-        Self { finding, suspension, is_disputed: trust.has_differed(), replaced, trust: kind, needs }
+        let is_disputed = trust.has_differed() && !trust.doubts_replay();
+        Self { finding, suspension, is_disputed, replaced, trust: kind, needs }
     }
 
     pub(super) fn trust(&self) -> Trust {

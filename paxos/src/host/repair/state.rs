@@ -349,7 +349,7 @@ impl State {
             _ if is_last_copy => self.on_last_copy(situation),
             Some(Phase::Fetching { .. }) => self.watch_fetch(donor.is_some(), situation),
             _ if !situation.leads => {}
-            _ if self.condition() == Condition::Withheld => effects.push(Effect::HandOver(None)),
+            _ if self.restraint() == Restraint::Withheld => effects.push(Effect::HandOver(None)),
             // All replicas may refuse, and one of them must lead the rounds.
             _ if self.is_healthy() || self.condition().may_lead() => {}
             _ => effects.extend(donor.map(|peer| Effect::HandOver(Some(peer)))),
@@ -475,6 +475,12 @@ impl State {
                 why,
                 "It is not replaced until an operator chooses a state with 'member diff' and 'member adopt'",
             ),
+            Trust::Rewritten(slot) => withheld(
+                &format!(
+                    "this executable has replayed the log, and has not reached the state that the previous one had at slot {slot}"
+                ),
+                "Start the previous release once and stop it gracefully, or choose a state with 'member adopt'",
+            ),
             Trust::Unverified => withheld(
                 "the checksums of its database had to be computed again",
                 "It serves once a peer has the same rows, or 'member adopt' has chosen it",
@@ -486,7 +492,9 @@ impl State {
                 "this replica answers no clients until an operator chooses a state with 'member adopt'".into()
             }
             Trust::Abandoned => withheld("it has left its group in a dispute", "Its files may be deleted"),
-            Trust::Confirmed | Trust::Unconfirmed | Trust::Challenged { .. } => String::new(),
+            Trust::Confirmed | Trust::Unconfirmed | Trust::Replaying | Trust::Challenged { .. } => {
+                String::new()
+            }
         }
     }
 

@@ -8,11 +8,11 @@ use std::{format, string::String};
 use crate::{
     core::Restraint,
     host::{
-        audit::{Depth, Ruling, Vote},
+        audit::{Depth, Replay, Ruling, Vote},
         condition::Condition,
     },
     planted::{self, Bug},
-    types::Time,
+    types::{Slot, Time},
 };
 
 /// `needs` is the depth of the comparison that can confirm the state again.
@@ -22,6 +22,10 @@ pub(super) enum Trust {
     Confirmed,
     /// It was replayed from the log, which may not give a state that an operator has adopted, or copied in a dispute or an adoption.
     Unconfirmed,
+    /// Another executable is replaying the log, and has yet to reach the slot of the recorded digest.
+    Replaying,
+    /// That replay has reached another state at this slot. No majority confirms it, because all replicas may have done the same.
+    Rewritten(Slot),
     /// The checksums of its database were computed again, and may cover damage.
     Unverified,
     /// It differs from a peer's, but serves `until` the other voters have had time to report. Without that limit, the
@@ -43,7 +47,9 @@ pub(super) enum Evidence {
     /// Only time has passed.
     Silence,
     /// A new disk is replaying the whole log.
-    Replay,
+    NewDisk,
+    /// The replay since the start was compared with the recorded digest, or has yet to be.
+    Replayed(Replay),
     ChecksumsLost,
     /// The replica is the only voter with data, or the machine has no digest.
     NothingToCompare,
@@ -67,11 +73,17 @@ impl Trust {
     pub(super) fn after(self, evidence: &Evidence, now: Time) -> Self {
         let needs = self.needs();
         match (self, evidence) {
+            (Self::Confirmed | Self::Replaying, Evidence::Replayed(replay)) => match replay {
+                Replay::Unchecked => Self::Replaying,
+                Replay::Differs(slot) => Self::Rewritten(*slot),
+                Replay::Accepted => Self::Confirmed,
+            },
+            (this, Evidence::Round(_) | Evidence::NothingToCompare) if this.doubts_replay() => this,
             (this, Evidence::Round(ruling)) => this.after_round(ruling, now),
             (Self::Challenged { until: Some(until), .. }, Evidence::Silence) if until <= now => {
                 Self::Disputed { needs }
             }
-            (Self::Confirmed, Evidence::Replay) => Self::Unconfirmed,
+            (Self::Confirmed, Evidence::NewDisk) => Self::Unconfirmed,
             (Self::Confirmed | Self::Unconfirmed | Self::Unverified, Evidence::ChecksumsLost) => {
                 Self::Unverified
             }
@@ -135,7 +147,7 @@ impl Trust {
 
     pub(super) const fn needs(&self) -> Depth {
         match self {
-            Self::Confirmed | Self::Abandoned => Depth::Digest,
+            Self::Confirmed | Self::Replaying | Self::Rewritten(_) | Self::Abandoned => Depth::Digest,
             Self::Unconfirmed | Self::Unverified => Depth::Whole,
             Self::Challenged { needs, .. }
             | Self::Disputed { needs }
@@ -148,6 +160,8 @@ impl Trust {
     pub(super) const fn awaits(&self) -> Option<Depth> {
         match self {
             Self::Confirmed
+            | Self::Replaying
+            | Self::Rewritten(_)
             | Self::Challenged { until: None, .. }
             | Self::Outvoted { .. }
             | Self::Chosen { is_outvoted: false, .. }
@@ -158,7 +172,14 @@ impl Trust {
 
     /// Whether the state may be the only right one, so that nothing may replace it without a copy and a report.
     pub(super) const fn has_differed(&self) -> bool {
-        !matches!(self, Self::Confirmed | Self::Unconfirmed | Self::Unverified | Self::Abandoned)
+        !matches!(
+            self,
+            Self::Confirmed | Self::Unconfirmed | Self::Replaying | Self::Unverified | Self::Abandoned
+        )
+    }
+
+    pub(super) const fn doubts_replay(&self) -> bool {
+        matches!(self, Self::Replaying | Self::Rewritten(_))
     }
 
     /// Whether it refuses clients for a reason other than being new.
@@ -175,10 +196,10 @@ impl Trust {
             Self::Confirmed | Self::Challenged { .. } | Self::Chosen { is_outvoted: false, .. } => {
                 Condition::Serving
             }
-            Self::Unconfirmed => Condition::Unconfirmed,
+            Self::Unconfirmed | Self::Replaying => Condition::Unconfirmed,
             Self::Unverified => Condition::Unverified,
             Self::Disputed { .. } | Self::Chosen { is_outvoted: true, .. } => Condition::Disputed,
-            Self::Outvoted { .. } | Self::Abandoned => Condition::Withheld,
+            Self::Rewritten(_) | Self::Outvoted { .. } | Self::Abandoned => Condition::Withheld,
         }
     }
 
@@ -188,7 +209,11 @@ impl Trust {
         match self {
             Self::Confirmed | Self::Challenged { until: None, .. } | Self::Chosen { .. } => Restraint::None,
             Self::Unconfirmed => Restraint::NoPromotion,
-            Self::Unverified | Self::Challenged { .. } | Self::Disputed { .. } => Restraint::NoSnapshots,
+            Self::Replaying
+            | Self::Rewritten(_)
+            | Self::Unverified
+            | Self::Challenged { .. }
+            | Self::Disputed { .. } => Restraint::NoSnapshots,
             Self::Outvoted { .. } | Self::Abandoned => Restraint::Withheld,
         }
     }

@@ -110,7 +110,7 @@ impl Executor {
                 )
             }
             _ if !self.environment.config.storage_thread => self.jobs.spawn(async move { _ = run() }.boxed()),
-            JobKind::SaveEvidence => {
+            JobKind::SaveEvidence | JobKind::SaveDigest => {
                 self.jobs.spawn(self.environment.evidence.run(move || _ = run()).boxed())
             }
             JobKind::ComputeDigest => {

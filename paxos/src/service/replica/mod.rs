@@ -245,7 +245,6 @@ struct Prepared {
     applied: Arc<watch::Receiver<Slot>>,
     sender: Weak<watch::Sender<Slot>>,
     published: Arc<Published>,
-    is_on_disk: bool,
     can_limit_reads: bool,
 }
 
@@ -258,7 +257,6 @@ impl Prepared {
             applied: Arc::new(machine.applied.subscribe()),
             sender: Arc::downgrade(&machine.applied),
             published: machine.published.clone(),
-            is_on_disk: machine.persistent().is_some(),
             can_limit_reads: machine.can_limit_reads(),
         };
         machine.share_quotas(node.result_quotas.clone());
@@ -276,8 +274,9 @@ impl Prepared {
         topic_of: fn(&[u8]) -> Option<Topic>,
     ) -> (Gate, Local) {
         group.catch_up_before_stale_reads();
-        if self.is_on_disk && !planted::is(Bug::ShutdownWithoutCheckpoint) {
-            group.require_final_checkpoint();
+        group.record_digests();
+        if !planted::is(Bug::ShutdownWithoutCheckpoint) {
+            group.save_at_shutdown();
         }
         if let Some(flag) = node.admits_clients.get() {
             group.admit_requests_while(flag.clone());

@@ -60,6 +60,7 @@ const fn name_of(kind: Metadata) -> &'static str {
         Metadata::Skips => "skips",
         Metadata::Evidence => "evidence",
         Metadata::Repair => "repair",
+        Metadata::Digest => "digest",
     }
 }
 

@@ -54,14 +54,14 @@ paths! {
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
         AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying Inquire Adopt
-        Keep Dismiss MachineWaits FilesLost TrustCopy
+        Keep Dismiss MachineWaits FilesLost TrustCopy RecordDigests
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot SyncCommitIndex }
     Read { Linearizable Lease Bounded Stale }
     Query { One Many Barrier Inspect }
     JobKind {
         Apply SerialReads ParallelReads FreezeDigest ComputeDigest SaveSnapshot SaveCheckpoint Restore LoadChunk
-        StoreChunk RemoveSnapshots SaveProgress SaveEvidence SaveRepair SetAside
+        StoreChunk RemoveSnapshots SaveProgress SaveEvidence SaveRepair SaveDigest SetAside
     }
     Done {
         Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored SetAside
@@ -88,8 +88,10 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         }
         // The simulation of `kvstore` covers them.
         "Request::SyncCommitIndex" | "Answer::Synced" => false,
-        // The simulation of services covers the graceful shutdown, and an operator's requests about the state.
+        // The simulation of services covers recorded digests, the graceful shutdown, and an operator's requests about the state.
         path => ![
+            "Event::RecordDigests",
+            "JobKind::SaveDigest",
             "Event::StopApplying",
             "Event::Inquire",
             "Event::Adopt",

@@ -19,7 +19,7 @@ pub(super) fn metadata_is_kept_by_group_and_kind_until_the_group_is_removed(
     if fixture.store().metadata().is_none() {
         return Ok(());
     }
-    let places = [Metadata::Progress, Metadata::Skips, Metadata::Evidence]
+    let places = [Metadata::Progress, Metadata::Skips, Metadata::Evidence, Metadata::Digest]
         .into_iter()
         .flat_map(|kind| [(A, kind), (B, kind)]);
     for (group, kind) in places.clone() {

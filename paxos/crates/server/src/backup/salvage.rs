@@ -1,4 +1,4 @@
-//! Reads the data directory of a stopped node, for when a majority is permanently lost.
+//! Reads the data directory of a stopped node, or a copy of a running one, for when a majority is permanently lost.
 //!
 //! Opening a store writes to it, so a temporary copy is opened and the directory itself is only read.
 
@@ -16,7 +16,7 @@ use paxos::{
     replay::{ReplayError, Replayed, replay},
     storage::{Owner, Recovered},
 };
-use paxos_backends::Backend;
+use paxos_backends::{Backend, internal::open_remains};
 use tempfile::TempDir;
 
 use crate::{
@@ -126,6 +126,8 @@ pub struct Salvage {
 struct NodeCopy {
     node: NodeId,
     log: Box<dyn Storage>,
+    /// Whether `log` has only what is intact of the node's.
+    is_partial: bool,
     snapshots: Box<dyn SnapshotStore>,
     recovered: Recovered,
     directory: TempDir,
@@ -162,13 +164,18 @@ impl Salvage {
         let skipped = [skipped, &["lost+found"]].concat();
         for source in directories {
             let directory = temporary_copy(program, &source.directory, scratch, &skipped)?;
-            let mut log = paxos_backends::open(source.backend, &directory.path().join(log), source.owner)?;
+            let log = directory.path().join(log);
+            let remains = Box::pin(open_remains(source.backend, &log, source.owner)).await?;
+            let is_partial = remains.is_some();
+            let mut log =
+                remains.map_or_else(|| paxos_backends::open(source.backend, &log, source.owner), Ok)?;
             let snapshots = open_copied_snapshots(program.plugins, &directory.path().join("snapshots"))?;
             let recovered = log.recover().await?;
             let prefers_replaced = copies.is_empty() && HAS_REPLACED.try_with(|_| ()).is_ok();
             copies.push(NodeCopy {
                 node: source.owner.node,
                 log,
+                is_partial,
                 snapshots,
                 recovered,
                 directory,
@@ -225,11 +232,14 @@ impl Salvage {
                 "group {group}: the replica of node {node} is unreadable, and writes that only it has are missing: {why}"
             )
         });
-        Ok(Salvaged {
-            index,
-            state,
-            caveats: caveats(group.0, &replayed).into_iter().chain(unreadable).collect(),
-        })
+        let partial = self.copies.get(index).filter(|copy| copy.is_partial && replayed.gap.is_none()).map(|copy| {
+            format!(
+                "group {group}: the log of node {} is incomplete, as in a copy of a running node; the writes after slot {} are missing",
+                copy.node, replayed.upto
+            )
+        });
+        let caveats = caveats(group.0, &replayed).into_iter().chain(partial).chain(unreadable).collect();
+        Ok(Salvaged { index, state, caveats })
     }
 
     /// Replays `group` again in the copy that [`most_recent`](Self::most_recent) has chosen.
@@ -245,10 +255,10 @@ impl Salvage {
 
     /// The caveat of every backup of stopped nodes.
     pub fn caveat(&self) -> String {
-        let (nodes, them) = if self.copies.len() == 1 { ("node", "it") } else { ("nodes", "them") };
+        let nodes = if self.copies.len() == 1 { "node" } else { "nodes" };
         let ids = self.copies.iter().map(|copy| copy.node.to_string()).collect::<Vec<_>>().join(", ");
         format!(
-            "this backup has only the data of {nodes} {ids}; writes that the cluster acknowledged without {them} are missing"
+            "this backup was rescued from the files of {nodes} {ids}; writes that never reached those files are missing"
         )
     }
 }
@@ -296,7 +306,7 @@ impl NodeCopy {
             && let Some((upto, mut state)) = self.snapshots.open_aside(group)?
         {
             machine.restore(upto, &mut state).map_err(|error| unusable(format!("group {group}: {error}")))?;
-            return Ok(Replayed { upto, chosen: upto, last: upto, gap: None });
+            return Ok(Replayed { upto, chosen: upto, last: upto, gap: None, differs_at: None });
         }
         let stored = self.recovered.groups.get(&group).cloned().unwrap_or_default();
         let replayed = replay(&mut self.log, &self.snapshots, group, &stored, machine).await;
@@ -319,7 +329,7 @@ fn most_recent<T>(replicas: Vec<(Ballot, Replayed, T)>) -> Option<(Replayed, T)>
 }
 
 fn caveats(group: u32, replayed: &Replayed) -> Vec<String> {
-    let Replayed { upto, chosen, last, gap } = replayed;
+    let Replayed { upto, chosen, last, gap, differs_at } = replayed;
     let mut caveats = Vec::new();
     if upto > chosen {
         let first = chosen.next();
@@ -333,6 +343,12 @@ fn caveats(group: u32, replayed: &Replayed) -> Vec<String> {
             "group {group}: the log is readable up to slot {upto} of {last}, and the rest is omitted: {gap}"
         ));
     }
+    caveats.extend(differs_at.map(|slot| {
+        format!(
+            "group {group}: this program has not reproduced the state that the node had at slot {slot}; save the backup \
+             with the release that ran there"
+        )
+    }));
     caveats
 }
 

@@ -98,13 +98,23 @@ impl Replicas {
                 )));
             }
             if found.sets.len() == 1 {
+                // Equal states do not confirm each other if a replay has rewritten all of them.
+                let is_compared = found.missing.iter().all(|(node, _)| *node != donor);
+                for &node in found.withheld.iter().filter(|_| is_compared) {
+                    eprint_line!("node {node} keeps its state, which was withheld");
+                    self.keep(node).await?;
+                }
                 let partly = |failure| {
                     Failure::error(format!(
                         "the state of node {donor} is chosen, but {failure}; repeat this when it is back"
                     ))
                 };
                 let checked = check_complete(&found).map(|()| replaced);
-                return if is_donor { checked.map_err(partly) } else { checked };
+                return if is_donor || found.withheld.contains(&donor) {
+                    checked.map_err(partly)
+                } else {
+                    checked
+                };
             }
             if found.withheld.contains(&donor) {
                 // A replica on standby needs a moment to be confirmed.
@@ -112,7 +122,7 @@ impl Replicas {
                     continue;
                 }
                 return Err(Failure::error(format!(
-                    "node {donor} is outvoted, damaged or on standby; choose another node, or add --force if it is outvoted but right"
+                    "node {donor} withholds its state or is on standby; choose another node, or add --force if that state is right"
                 )));
             }
             if !found.sets.concat().contains(&donor) {

@@ -9,7 +9,8 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use paxos::{
-    ApplyCommand, Chosen, GroupId, Persistent, Slot, StateMachine, comparison::Digests, internal::digests,
+    ApplyCommand, Chosen, DigestSource, GroupId, Persistent, Slot, StateMachine, comparison::Digests,
+    internal::digests,
 };
 
 use crate::{
@@ -24,7 +25,7 @@ const RUN_BYTES: usize = 1 << 20;
 const CHECKPOINT_BYTES: u64 = 256 << 20;
 /// A digest that takes no longer than this is never left out.
 const CHEAP_DIGEST: Duration = Duration::from_millis(10);
-const USUAL_CAUSES: &str = "either the state machine is not deterministic, or it has changed, and the release that wrote the archive is needed";
+const USUAL_CAUSES: &str = "the state machine has changed, or is not deterministic. Restore with the release that wrote the archive, and upgrade then";
 
 /// Creates a program's state machines.
 pub(crate) trait Machines {
@@ -55,10 +56,9 @@ impl<M: StateMachine, F: FnMut(GroupId) -> io::Result<M>> Machines for OpenedBy<
 /// Which recorded digests are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scrutiny {
-    /// All of them, and no upgrade excuses a difference.
+    /// All of them.
     Verify,
-    /// As many as take a tenth of the time, since a digest may scan the whole state. A difference is only a
-    /// warning if an upgrade may have caused it.
+    /// The last one, and as many others as take a tenth of the time, since a digest may scan the whole state.
     Restore,
 }
 
@@ -190,8 +190,10 @@ pub(crate) struct Replay<M: Machines> {
     run_bytes: usize,
     bytes_since_checkpoint: u64,
     scrutiny: Scrutiny,
-    /// `None` once an upgrade may have made the digests differ, after which they all would.
+    /// `None` once another interpreter has made the digests differ, after which they all would.
     next_comparison: Option<Instant>,
+    /// The slot and the value of the last recorded digest, with the state there, if it has not been compared.
+    postponed: Option<(Slot, u64, Box<dyn DigestSource>)>,
 }
 
 impl<M: Machines> Replay<M> {
@@ -235,6 +237,7 @@ impl<M: Machines> Replay<M> {
             bytes_since_checkpoint: 0,
             scrutiny,
             next_comparison: Some(Instant::now()),
+            postponed: None,
         };
         replay.compare(recorded)?;
         replay.reached.ensure_matches()?;
@@ -282,6 +285,11 @@ impl<M: Machines> Replay<M> {
 
     /// The result is right only if it passes [`Replayed::ensure_matches`].
     pub(crate) fn finish(mut self) -> Result<(M::Opened, Replayed)> {
+        if let Some((slot, recorded, frozen)) = self.postponed.take() {
+            let actual = frozen.compute(&|| false).context("cannot compute a digest")?;
+            self.reached.matched += u64::from(actual == recorded);
+            self.reached.difference = (actual != recorded).then_some(Difference { slot, actual, recorded });
+        }
         let digest = self.digest()?;
         Ok((self.opened, Replayed { digest, ..self.reached }))
     }
@@ -336,7 +344,13 @@ impl<M: Machines> Replay<M> {
         self.apply(Vec::new())?;
         let began = Instant::now();
         let is_in_doubt = self.reached.disputed.is_some() || self.reached.difference.is_some();
-        if self.scrutiny == Scrutiny::Restore && began < due && !is_in_doubt {
+        let machine = M::machine(&mut self.opened);
+        self.postponed = None;
+        // A frozen database would keep its old pages until the end.
+        if self.scrutiny == Scrutiny::Restore && began < due && !is_in_doubt && machine.persistent().is_none()
+        {
+            self.postponed =
+                machine.freeze_digest().map(|frozen| (self.reached.slot, recorded.value, frozen));
             return Ok(());
         }
         let Some(actual) = self.digest()? else { return Ok(()) };
@@ -361,14 +375,8 @@ impl<M: Machines> Replay<M> {
             return Ok(());
         }
         let difference = Difference { slot: self.reached.slot, actual, recorded: recorded.value };
-        let is_stable = recorded.is_stable && M::machine(&mut self.opened).digest_is_stable();
-        if self.scrutiny == Scrutiny::Verify || is_stable {
-            // The uploader may have been wrong itself, which a later digest shows.
-            self.reached.difference.get_or_insert(difference);
-            return Ok(());
-        }
-        tracing::warn!(group = %self.reached.group, "{difference}; {USUAL_CAUSES}. A new field in the state also causes this");
-        self.next_comparison = None;
+        // The uploader may have been wrong itself, which a later digest shows.
+        self.reached.difference.get_or_insert(difference);
         Ok(())
     }
 }

@@ -1,13 +1,19 @@
 //! One service with each kind of state: a total, to which a timer can add 100.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    sync::LazyLock,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use paxos::{service, typed::TypedStateMachine};
 use paxos_server::{
     kv::{self, Fault, KvService, Table, View},
     sql::{self, SqlService, sqlx},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
+
+/// A `strict` release rejects amounts above 100, and an `endless` one never finishes saving a total of 13.
+static RELEASE: LazyLock<String> = LazyLock::new(|| std::env::var("RELEASE").unwrap_or_default());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
@@ -17,7 +23,15 @@ pub(crate) enum Command {
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct Total(i64, Option<i64>);
+pub(crate) struct Total(#[serde(serialize_with = "write_sum")] i64, Option<i64>);
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn write_sum<S: Serializer>(sum: &i64, serializer: S) -> Result<S::Ok, S::Error> {
+    if *sum == 13 && RELEASE.ends_with("endless") {
+        std::thread::sleep(Duration::MAX);
+    }
+    sum.serialize(serializer)
+}
 
 impl TypedStateMachine for Total {
     type Command = Command;
@@ -29,6 +43,7 @@ impl TypedStateMachine for Total {
 
     fn apply(&mut self, command: Command) -> Self::Reply {
         match command {
+            Command::Add(101..) if RELEASE.ends_with("strict") => return Err("too much".into()),
             Command::Add(amount) => self.0 += amount,
             Command::Arm => {
                 self.1 = Some(service::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64 + 50);

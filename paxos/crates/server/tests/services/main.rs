@@ -28,6 +28,7 @@ mod lock;
 mod lost_state;
 mod manual;
 mod mistakes;
+mod new_release;
 mod operations;
 mod other_protocols;
 mod own_files;

@@ -12,7 +12,8 @@ use super::{
 use crate::{
     core::Start,
     host::{
-        EvidenceStore, GroupMetadata, Health, Host, RepairRecord, Settings, Setup, Stateless, poison::Guard,
+        DigestRecord, EvidenceStore, GroupMetadata, Health, Host, RepairRecord, Settings, Setup, Stateless,
+        poison::Guard,
     },
     recovery::{
         self,
@@ -79,6 +80,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         is_strict: false,
         build: 0,
     };
+    let digest = DigestRecord::open(metadata.clone(), settings.build, reached);
     let setup = Setup {
         settings,
         start,
@@ -90,6 +92,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         has_checkpoints: store.is_some(),
         guard: guard.clone(),
         evidence: EvidenceStore::open(metadata.clone()),
+        digest,
         repair: RepairRecord::open(metadata),
         copied: cx.hardware.is_copy[cx.group.index].then(|| "copied".into()),
     };
