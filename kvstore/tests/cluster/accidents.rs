@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use kvstore_testkit::{
     HOST,
-    accidents::{self, Origin, Program},
+    accidents::{self, FirstStart, Origin, Program, kill_first_starts},
     kvstore,
 };
 use paxos_server::Backend;
@@ -38,8 +38,8 @@ fn search_with_values_on_disk(origin: Origin) {
     );
 }
 
-fn search_on(origin: Origin, backends: &[&str]) {
-    let program = Program {
+fn program(origin: Origin) -> Program {
+    Program {
         command: Box::new(|| kvstore(&[])),
         flags: if origin == Origin::Sharded { "--groups 3 --sharded --route redirect" } else { "--groups 2" },
         state: "values",
@@ -49,8 +49,11 @@ fn search_on(origin: Origin, backends: &[&str]) {
         is_administered_as_client: true,
         counters: 3,
         increment: |port, counter| increment(port, counter).map_err(|error| error.to_string()),
-    };
-    accidents::search(&program, origin, backends);
+    }
+}
+
+fn search_on(origin: Origin, backends: &[&str]) {
+    accidents::search(&program(origin), origin, backends);
 }
 
 #[test]
@@ -97,4 +100,16 @@ fn a_sharded_node_survives_accidents() {
 #[test]
 fn a_witness_survives_accidents() {
     search(Origin::Witness);
+}
+
+#[test]
+fn a_kill_during_a_bootstrap_or_a_join_is_harmless() {
+    kill_first_starts(&program(Origin::Alone), FirstStart::Bootstrap, "wal --value-cache 1mb");
+    kill_first_starts(&program(Origin::Alone), FirstStart::Join, "sqlite");
+}
+
+#[test]
+fn a_kill_during_a_restore_is_harmless() {
+    kill_first_starts(&program(Origin::Alone), FirstStart::Restore, "leveldb --value-cache 1mb");
+    kill_first_starts(&program(Origin::Alone), FirstStart::FollowRestore, "wal");
 }

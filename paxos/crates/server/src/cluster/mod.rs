@@ -29,7 +29,7 @@ pub(crate) use self::{
     discovery::{find_peers, probe},
     launch::Launch,
     membership::MembershipTask,
-    rebuild::is_being_rebuilt,
+    rebuild::{KEPT, is_being_rebuilt},
     rendezvous::Rendezvous,
     setup::Setup,
 };

@@ -27,7 +27,7 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Its existence makes the next start move the data into it, and then rename it to [`KEPT`].
 const PENDING: &str = "quarantined.partial";
-pub(super) const KEPT: &str = "quarantined";
+pub(crate) const KEPT: &str = "quarantined";
 /// The peer addresses of the other members, one per line. It moves with the data, and is deleted once it is used.
 const SEEDS: &str = "quarantined.peers";
 

@@ -2,13 +2,14 @@
 //!
 //! | entry | contents |
 //! |---|---|
-//! | `PROGRAM.json` | the manifest, which is written before any of the following unless the log is at the top |
+//! | `PROGRAM.json` | the manifest, which is written before any of the following but `first-start` |
 //! | [`Layout::log`], `snapshots/` | the library's stores |
 //! | [`Layout::state`] | the application's files |
 //! | `first-start` | present until the node has its log and any restored data |
 //! | `witness/` | the log of a witness |
 
 use std::{
+    collections::VecDeque,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -18,16 +19,17 @@ use tempfile::TempDir;
 
 use super::layout::{Kind, Layout};
 use crate::{
-    cluster::{Setup, is_being_rebuilt},
+    cluster::{KEPT, Setup, is_being_rebuilt},
     config::NodeConfig,
     error::StartError,
     failure::{Failure, Result},
     manifest::{Manifest, is_first_start},
-    program::Program,
     restore::Phase,
 };
 
 const WITNESS: &str = "witness";
+/// Limits the search for misplaced data, because the directory may be a volume that others use too.
+const MAX_SEARCHED_ENTRIES: usize = 10_000;
 /// Files without data, in the data directory or the log's, which still show that a node has run.
 const TRACES: [&str; 12] = [
     "identity",
@@ -63,30 +65,56 @@ impl Claim {
         let temporary =
             (!config.storage.is_durable()).then(TempDir::new).transpose().map_err(Failure::error)?;
         let root = temporary.as_ref().map_or(&*config.data_dir, TempDir::path).to_owned();
-        let failed = |error| StartError::DirectoryIo("write to", root.clone(), error);
-        directory::create(&root).map_err(failed)?;
-        let lock = directory::lock(&root).map_err(|error| match error {
-            fs::TryLockError::Error(error) => failed(error).into(),
-            fs::TryLockError::WouldBlock => Failure::error(format!(
-                "the data directory {} is in use by another process; stop it, or choose another --data-dir",
-                root.display()
-            )),
-        })?;
-        Ok(Self { root, lock: Some(lock), _temporary: temporary })
+        Ok(Self { lock: Some(lock(&root)?), root, _temporary: temporary })
     }
 
     /// Whether the directory is known to have neither a manifest nor data.
-    pub(super) fn is_new(&self, program: Program, layout: &Layout) -> bool {
-        self.lock.is_some()
-            && !Manifest::path(program, &self.root).exists()
+    fn is_new(&self, setup: &Setup, layout: &Layout) -> bool {
+        let log = log_path(layout, &self.root, setup.is_witness);
+        !Manifest::path(setup.program, &self.root).exists()
             && data(layout, &self.root).is_empty()
+            && (self.lock.is_some() || setup.prober.platform.has_log(&log) == Some(false))
+    }
+
+    /// Calls `save_manifest` under the directory's lock, if the directory is new. Returns whether it is.
+    pub(super) fn initialize(
+        &self,
+        setup: &Setup,
+        layout: &Layout,
+        save_manifest: impl FnOnce() -> Result<(), StartError>,
+    ) -> Result<bool> {
+        let needs_lock =
+            self.lock.is_none() && setup.config.storage.is_durable() && self.is_new(setup, layout);
+        let _lock = needs_lock.then(|| lock(&self.root)).transpose()?;
+        if !self.is_new(setup, layout) {
+            return Ok(false);
+        }
+        save_manifest()?;
+        Ok(true)
     }
 
     /// Deletes what an unfinished restore has written. A restore begins only in a directory without data, and the
-    /// node serves nothing until the manifest says that it has finished.
-    pub(super) fn discard_unfinished_restore(&self, layout: &Layout) -> io::Result<()> {
-        if self.lock.is_some() { clear(&self.root, data(layout, &self.root)) } else { Ok(()) }
+    /// node serves nothing until the manifest says that it has finished. Returns whether the layout allows that.
+    pub(super) fn discard_unfinished_restore(&self, layout: &Layout) -> io::Result<bool> {
+        if self.lock.is_some() {
+            clear(&self.root, data(layout, &self.root)).map(|()| true)
+        } else {
+            Ok(false)
+        }
     }
+}
+
+/// Creates the directory if necessary.
+fn lock(root: &Path) -> Result<Lock> {
+    let failed = |error| StartError::DirectoryIo("write to", root.into(), error);
+    directory::create(root).map_err(failed)?;
+    directory::lock(root).map_err(|error| match error {
+        fs::TryLockError::Error(error) => failed(error).into(),
+        fs::TryLockError::WouldBlock => Failure::error(format!(
+            "the data directory {} is in use by another process; stop it, or choose another --data-dir",
+            root.display()
+        )),
+    })
 }
 
 /// The existing files and directories that hold a node's data.
@@ -168,10 +196,12 @@ fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
     let log = log_path(layout, root, setup.is_witness);
     let traces =
         TRACES.iter().flat_map(|name| [root.join(name), log.join(name)]).filter(|path| path.exists());
-    let Some(found) = data(layout, root).into_iter().chain(traces).next() else { return Ok(false) };
+    let Some(found) = data(layout, root).into_iter().chain(traces).next() else {
+        return check_not_nested(setup).map(|()| false);
+    };
     let has_log = setup.prober.platform.has_log(&log) != Some(false);
     let advice = if layout.log.is_empty() {
-        // Such a log is created before the manifest, and confirms the node and the cluster in a new one.
+        // The log confirms the node and the cluster in a new manifest.
         if has_log && setup.source.is_none() && !node.automatic.discovers() {
             tracing::warn!(
                 "{} is missing; deriving it from the settings",
@@ -199,4 +229,37 @@ fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
         "the data directory {} holds data but no {program}.json; {advice}; or choose another --data-dir",
         root.display()
     )))
+}
+
+/// Fails if the node may bootstrap a cluster although a node's data is further down in its directory. One that only
+/// joins gets the data from its peers.
+fn check_not_nested(Setup { program, config, .. }: &Setup) -> Result<()> {
+    if config.cluster.is_none() && !config.automatic.discovers() {
+        return Ok(());
+    }
+    let root = &config.data_dir;
+    let mut folders = VecDeque::from([root.clone()]);
+    let mut budget = MAX_SEARCHED_ENTRIES;
+    while let Some(folder) = folders.pop_front() {
+        if Manifest::read(*program, &folder).is_ok_and(|manifest| manifest.is_some()) {
+            return Err(Failure::usage(format!(
+                "the data directory {} is empty, but {} holds the data of a node; pass that as --data-dir, or move it \
+                 elsewhere to start without it",
+                root.display(),
+                folder.display()
+            )));
+        }
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten().take(budget) {
+            budget -= 1;
+            // A hidden folder may show the snapshots of the file system, which cannot be moved.
+            let name = entry.file_name();
+            let is_skipped = name == KEPT
+                || name == directory::LOST_AND_FOUND
+                || name.as_encoded_bytes().starts_with(b".");
+            if !is_skipped && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                folders.push_back(entry.path());
+            }
+        }
+    }
+    Ok(())
 }

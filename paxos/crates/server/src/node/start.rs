@@ -216,14 +216,14 @@ impl Start<'_> {
         claim: &Arc<Claim>,
         mut application: Boxed,
     ) -> Result<(Boxed, Stores, bool)> {
-        let is_new = claim.is_new(launch.setup.program, self.layout);
+        let setup = launch.setup.clone();
+        // The manifest comes first, so that a start that is killed never leaves data without one. A restore then
+        // resumes under the same random cluster id.
+        let is_new = claim.initialize(&setup, self.layout, || launch.save())?;
         let is_loading = launch.manifest.restore_phase() == Phase::Loading;
-        // Otherwise the manifest is written under the log's lock. A restore records its random cluster id first, so
-        // that it resumes under the same id if it is interrupted.
-        if is_new || is_loading {
+        if is_loading {
             launch.save()?;
         }
-        let setup = launch.setup.clone();
         let manifest = launch.manifest.clone();
         // The directory stays locked while this runs, even if the start is cancelled.
         let claim = Arc::clone(claim);
@@ -232,7 +232,11 @@ impl Start<'_> {
         let open = move || {
             let opened = open_directory(&setup, &manifest, &claim, &layout, &startup, &mut *application);
             // No other node has seen the new cluster id, so the next attempt may use another file.
-            if opened.is_err() && is_new && is_loading && claim.discard_unfinished_restore(&layout).is_ok() {
+            if opened.is_err()
+                && is_new
+                && is_loading
+                && matches!(claim.discard_unfinished_restore(&layout), Ok(true))
+            {
                 let _ = fs::remove_file(Manifest::path(setup.program, &claim.root));
             }
             opened.map(|(stores, is_stored)| (application, stores, is_stored))

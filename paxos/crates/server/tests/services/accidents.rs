@@ -2,7 +2,7 @@
 
 use paxos_server::Backend;
 use paxos_testkit::{
-    accidents::{self, Origin, Program},
+    accidents::{self, FirstStart, Origin, Program, kill_first_starts},
     http,
 };
 
@@ -31,10 +31,10 @@ fn search(origin: Origin) {
 }
 
 /// For a release of the program `kinds`.
-fn search_kind(release: &'static str, origin: Origin, backends: &[&str]) {
+fn kinds(release: &'static str) -> Program {
     let mut kinds = Cluster::new("kinds");
     kinds.release = release;
-    let program = Program {
+    Program {
         command: Box::new(move || kinds.command("")),
         flags: "",
         state: "state",
@@ -47,8 +47,11 @@ fn search_kind(release: &'static str, origin: Origin, backends: &[&str]) {
             let body = http::get(port, "/add/1").map_err(|error| error.to_string())?.body;
             serde_json::from_str(&body).unwrap_or(Err(body))
         },
-    };
-    accidents::search(&program, origin, backends);
+    }
+}
+
+fn search_kind(release: &'static str, origin: Origin, backends: &[&str]) {
+    accidents::search(&kinds(release), origin, backends);
 }
 
 const ENGINES: [&str; 3] =
@@ -112,4 +115,27 @@ fn a_sharded_node_survives_accidents() {
 #[ignore = "slow"]
 fn a_witness_survives_accidents() {
     search(Origin::Witness);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_kill_during_a_bootstrap_or_a_join_is_harmless() {
+    kill_first_starts(&kinds("sqlite"), FirstStart::Bootstrap, "leveldb");
+    kill_first_starts(&kinds("kv"), FirstStart::Join, "wal");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_kill_during_a_restore_is_harmless() {
+    kill_first_starts(&kinds("sqlite"), FirstStart::Restore, "wal");
+    kill_first_starts(&kinds("memory"), FirstStart::Restore, "sqlite");
+    kill_first_starts(&kinds("memory"), FirstStart::FollowRestore, "wal");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_kill_during_an_import_is_harmless() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "1").unwrap();
+    kill_first_starts(&kinds("kv"), FirstStart::Import(file.path()), "wal");
 }

@@ -6,12 +6,16 @@
 //! A run tries a sample, or everything if `PAXOS_SEARCH` is at least 100.
 
 mod files;
+mod first_start;
 mod nodes;
 
 use std::{fs, path::Path, time::Instant};
 
-pub use self::nodes::{Origin, Program};
 use self::{files::Accident, nodes::Nodes};
+pub use self::{
+    first_start::{FirstStart, kill_first_starts},
+    nodes::{Origin, Program},
+};
 use crate::{TIMEOUT, search};
 
 const SAMPLE: usize = 5;

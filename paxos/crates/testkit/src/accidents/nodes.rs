@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, iter,
     ops::RangeInclusive,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -61,15 +61,15 @@ pub(super) struct Nodes<'a> {
     flags: BTreeMap<usize, String>,
     running: Processes,
     /// The possible values of each counter.
-    counters: Vec<RangeInclusive<u64>>,
+    pub(super) counters: Vec<RangeInclusive<u64>>,
     root: TempDir,
 }
 
 impl<'a> Nodes<'a> {
-    /// Returns with the node stopped, and its data partly in snapshots and partly in its log.
-    pub(super) fn new(program: &'a Program, origin: Origin, backend: &'a str) -> Self {
+    /// Starts no node.
+    pub(super) fn empty(program: &'a Program, origin: Origin, backend: &'a str) -> Self {
         let root = tempfile::tempdir().expect("a temporary directory");
-        let mut nodes = Self {
+        Self {
             program,
             origin,
             backend,
@@ -79,7 +79,12 @@ impl<'a> Nodes<'a> {
             running: Processes::new(root.path()),
             counters: vec![0..=0; program.counters],
             root,
-        };
+        }
+    }
+
+    /// Returns with the node stopped, and its data partly in snapshots and partly in its log.
+    pub(super) fn new(program: &'a Program, origin: Origin, backend: &'a str) -> Self {
+        let mut nodes = Self::empty(program, origin, backend);
         nodes.form_cluster();
         (0..5).for_each(|_| nodes.verify());
         nodes.save_snapshots();
@@ -121,7 +126,7 @@ impl<'a> Nodes<'a> {
         self.ports[3 * (node - 1) + kind]
     }
 
-    fn address(&self, node: usize, kind: usize) -> String {
+    pub(super) fn address(&self, node: usize, kind: usize) -> String {
         format!("{HOST}:{}", self.port(node, kind))
     }
 
@@ -131,7 +136,7 @@ impl<'a> Nodes<'a> {
         command
     }
 
-    fn administer(&self, node: usize, line: &str) {
+    pub(super) fn administer(&self, node: usize, line: &str) {
         let endpoint = self.address(node, if self.program.is_administered_as_client { 0 } else { 2 });
         eventually(line, || {
             let output =
@@ -144,7 +149,11 @@ impl<'a> Nodes<'a> {
         self.origin == Origin::Witness && node == self.victim
     }
 
-    fn start(&mut self, node: usize, flags: String) {
+    pub(super) fn start(&mut self, node: usize, flags: String) {
+        self.start_with(node, flags, &[]);
+    }
+
+    pub(super) fn start_with(&mut self, node: usize, flags: String, environment: &[(&str, &str)]) {
         let Program { listen, flags: own, .. } = self.program;
         let role = if self.is_witness(node) { "--witness" } else { "" };
         let line = format!(
@@ -155,7 +164,11 @@ impl<'a> Nodes<'a> {
             self.backend
         );
         let _ = fs::remove_file(self.running.log_path(node));
-        self.running.start(node, self.command(&line).stdin(Stdio::piped()).stdout(Stdio::null()));
+        let mut command = self.command(&line);
+        self.running.start(
+            node,
+            command.envs(environment.iter().copied()).stdin(Stdio::piped()).stdout(Stdio::null()),
+        );
         self.flags.insert(node, flags);
     }
 
@@ -285,7 +298,7 @@ impl<'a> Nodes<'a> {
     /// Checks that the node has every acknowledged write, and that another node gets those that it acknowledges.
     pub(super) fn verify(&mut self) {
         self.wait_until_ready(self.victim);
-        for node in [self.victim, 2] {
+        for node in iter::once(self.victim).chain((self.victim != 2).then_some(2)) {
             if self.running.contains(node) && !self.is_witness(node) {
                 self.increment(node);
             }
