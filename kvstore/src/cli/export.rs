@@ -8,7 +8,7 @@ use std::{
 use clap::{Args, ValueEnum};
 use paxos_server::{
     Exit, Failure,
-    internal::{ClientOptions, NewFile, open_input},
+    internal::{ClientOptions, NewFile, Take, open_input},
 };
 
 use crate::{
@@ -61,7 +61,8 @@ pub(super) async fn run(options: &ExportOptions) -> Result {
         let (from, pipe) = io::pipe().map_err(Failure::error)?;
         let format = *format;
         let writer = std::thread::spawn(move || write(from, to, format));
-        let received = backup::download(&client.endpoints, client.timeout, pipe).await.map(drop);
+        let received =
+            backup::download(&client.endpoints, Take::Served, client.timeout, pipe).await.map(drop);
         (writer.join().map_err(|_| Failure::error("the writer thread panicked"))?, received)
     };
     let keys = match (written, received) {
@@ -92,6 +93,7 @@ enum ExportError {
 /// Writes the contents of a backup, and returns the number of keys.
 fn write(from: impl Read, mut to: impl Write, format: Format) -> Result<u64, ExportError> {
     let mut backup = Reader::open(BufReader::new(from)).map_err(ExportError::Read)?;
+    backup.header().caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
     let mut keys = 0;
     let mut commands = RespWriter::default();
     while let Some(record) = backup.record().map_err(ExportError::Read)? {

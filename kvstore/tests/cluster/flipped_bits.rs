@@ -141,11 +141,11 @@ fn a_rescue_that_has_failed_on_a_damaged_value_is_repeated_on_another_node() {
     };
     (1..=3).for_each(|node| wait_for(node, "files_lost"));
     let file = cluster.directory.path().join("backup").display().to_string();
-    let (is_saved, report) = command(&cluster, 1, &["backup", "save", &file]);
+    let endpoint = |node: usize| format!("{HOST}:{}", cluster.resp[node - 1]);
+    let (is_saved, report) = command(&cluster, 1, &["backup", "save", &file, "--rescue", &endpoint(1)]);
     assert!(!is_saved && report.contains("on node 1, the value"), "{report}");
     wait_for(1, "no longer matches its digest");
-    let endpoints: Vec<_> = (0..3).map(|index| format!("{HOST}:{}", cluster.resp[index])).collect();
-    let output = run(&["backup", "save", &file, "--endpoints", &endpoints.join(",")]);
+    let output = run(&["backup", "save", &file, "--rescue", &endpoint(2)]);
     assert!(output.status.success(), "{output:?}");
 }
 

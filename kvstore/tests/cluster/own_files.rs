@@ -1,6 +1,10 @@
 //! Nodes whose data directories are lost while they run, or are copies when they start.
 
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, ExitStatus},
+};
 
 use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 use redis::cmd;
@@ -38,15 +42,29 @@ fn get(cluster: &Cluster, node: usize) -> Option<String> {
     eventually("a read", || cmd("GET").arg("order").query(&mut cluster.connect(node)))
 }
 
+fn endpoint(cluster: &Cluster, node: usize) -> String {
+    format!("{HOST}:{}", cluster.resp[node - 1])
+}
+
 /// Everything that a subcommand prints.
-fn administer(cluster: &Cluster, nodes: &[usize], args: &[&str]) -> String {
-    let endpoints: Vec<_> = nodes.iter().map(|node| format!("{HOST}:{}", cluster.resp[node - 1])).collect();
-    let output = run(&[args, &["--endpoints", &endpoints.join(",")]].concat());
+fn said(args: &[&str]) -> String {
+    let output = run(args);
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()
 }
 
+fn administer(cluster: &Cluster, nodes: &[usize], args: &[&str]) -> String {
+    let endpoints: Vec<_> = nodes.iter().map(|node| endpoint(cluster, *node)).collect();
+    said(&[args, &["--endpoints", &endpoints.join(",")]].concat())
+}
+
+/// Fails if a file vanishes meanwhile.
+fn try_copy(from: &Path, to: &Path) -> Result<(), ExitStatus> {
+    let status = Command::new("cp").arg("-pR").arg(from.join(".")).arg(to).status().unwrap();
+    status.success().then_some(()).ok_or(status)
+}
+
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-pR").arg(from.join(".")).arg(to).status().unwrap().success());
+    try_copy(from, to).unwrap();
 }
 
 pub(crate) fn move_to_a_copy(directory: &Path) {
@@ -56,13 +74,13 @@ pub(crate) fn move_to_a_copy(directory: &Path) {
 }
 
 #[test]
-fn nodes_that_have_all_lost_their_directories_acknowledge_nothing_but_provide_a_backup() {
+fn nodes_that_have_all_lost_their_directories_acknowledge_nothing_but_can_be_rescued() {
     let cluster = started(3, &["--groups", "2"]);
     set(&cluster, 2, "paid");
     // A node may create a file meanwhile.
     (1..=3).for_each(|node| eventually("the deletion", || fs::remove_dir_all(cluster.data_dir(node))));
     for node in 1..=3 {
-        wait_for(&cluster, node, "files_lost", "save a backup");
+        wait_for(&cluster, node, "files_lost", "backup save FILE --rescue");
         assert_eq!(
             ["/readyz", "/livez", "/livez?restart"].map(|path| probe(&cluster, node, path)),
             [503, 200, 200]
@@ -73,9 +91,89 @@ fn nodes_that_have_all_lost_their_directories_acknowledge_nothing_but_provide_a_
     assert!(status.contains("0 of 3 voters") && status.contains("stop no node"), "{status}");
 
     let file = cluster.directory.path().join("rescue").display().to_string();
-    let saved = administer(&cluster, &[1, 2, 3], &["backup", "save", &file]);
-    assert!(saved.contains("'files_lost'") && saved.contains("saved "), "{saved}");
-    assert_eq!(get(&Cluster::start(1, &["--restore", &file]), 1).as_deref(), Some("paid"));
+    for command in [&["backup", "save", &file][..], &["export", &file]] {
+        let refused = administer(&cluster, &[1, 2, 3], command);
+        assert!(refused.contains("add --rescue ENDPOINT") && !Path::new(&file).exists(), "{refused}");
+    }
+    let saved = administer(&cluster, &[1], &["backup", "save", &file, "--rescue", &endpoint(&cluster, 2)]);
+    assert!(
+        saved.contains("from node 2, whose condition is 'files_lost'") && saved.contains("saved "),
+        "{saved}"
+    );
+    let verified = said(&["backup", "verify", &file]);
+    assert!(
+        verified.contains("may lack acknowledged writes") && verified.contains("was rescued"),
+        "{verified}"
+    );
+    let restored = Cluster::start(1, &["--restore", &file]);
+    assert_eq!(get(&restored, 1).as_deref(), Some("paid"));
+    assert!(restored.log(1).contains("was rescued from node 2"));
+}
+
+#[test]
+fn a_shard_that_no_replica_serves_is_saved_only_by_a_rescue() {
+    let cluster = started(3, &["--groups", "3", "--sharded", "--route", "redirect"]);
+    eventually("the placement", || {
+        Some(administer(&cluster, &[1], &["placement", "show"])).filter(|it| it.contains("VOTERS")).ok_or(())
+    });
+    eventually("a write", || {
+        (1..=3)
+            .find(|node| cmd("SET").arg(&["order", "paid"]).exec(&mut cluster.connect(*node)).is_ok())
+            .ok_or(())
+    });
+    cluster.wait_for_same_digests();
+    (1..=3).for_each(|node| eventually("the deletion", || fs::remove_dir_all(cluster.data_dir(node))));
+    (1..=3).for_each(|node| wait_for(&cluster, node, "files_lost", "--rescue"));
+    let file = cluster.directory.path().join("rescue").display().to_string();
+    let refused = administer(&cluster, &[1, 2, 3], &["backup", "save", &file]);
+    assert!(refused.contains("add --rescue ENDPOINT") && !Path::new(&file).exists(), "{refused}");
+    let saved = said(&["backup", "save", &file, "--rescue", &endpoint(&cluster, 2)]);
+    assert!(saved.contains("1 key") && saved.matches("rescued from node 2").count() == 3, "{saved}");
+}
+
+#[test]
+fn a_copy_of_a_running_node_is_rescued_but_does_not_start() {
+    for backend in ["wal", "leveldb", "sqlite"] {
+        let mut cluster = started(1, &["--storage", backend]);
+        set(&cluster, 1, "paid");
+        let copied = cluster.directory.path().join("copy");
+        eventually("a copy", || try_copy(&cluster.data_dir(1), &copied));
+        set(&cluster, 1, "shipped");
+        cluster.kill(1);
+        fs::copy(cluster.data_dir(1).join("last-commit"), copied.join("last-commit")).unwrap();
+
+        let file = cluster.directory.path().join("rescue").display().to_string();
+        let saved = said(&["backup", "save", &file, "--data-dir", &copied.display().to_string()]);
+        assert!(saved.contains("the writes after slot") && saved.contains("1 key"), "{saved}");
+        assert_eq!(get(&Cluster::start(1, &["--restore", &file]), 1).as_deref(), Some("paid"));
+        fs::remove_dir_all(cluster.data_dir(1))
+            .and_then(|()| fs::rename(copied, cluster.data_dir(1)))
+            .unwrap();
+        cluster.start_node(1);
+        assert!(!cluster.ends_well(1) && cluster.log(1).contains("#a-copy-of-a-running-node"));
+    }
+}
+
+#[test]
+fn no_cluster_is_bootstrapped_around_data_that_is_too_deep() {
+    let mut cluster = started(1, &[]);
+    set(&cluster, 1, "paid");
+    cluster.terminate(1);
+    let directory = cluster.data_dir(1);
+    let aside = directory.with_extension("aside");
+    let nested = directory.join("var/lib/kvstore");
+    fs::rename(&directory, &aside).unwrap();
+    fs::create_dir_all(&nested).and_then(|()| fs::rename(&aside, &nested)).unwrap();
+    cluster.start_node(1);
+    assert!(!cluster.ends_well(1) && cluster.log(1).contains("var/lib/kvstore holds the data of a node"));
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 1, "nothing is created");
+
+    // What is not ours, or cannot be moved, is harmless.
+    fs::rename(&nested, directory.join(".snapshot")).unwrap();
+    fs::create_dir(directory.join("lost+found")).unwrap();
+    fs::write(directory.join("var/kvstore.json"), "{}").unwrap();
+    cluster.start_node(1);
+    assert_eq!(get(&cluster, 1), None);
 }
 
 #[test]
@@ -91,8 +189,11 @@ fn a_leader_whose_directory_is_replaced_leaves_the_other_untouched_and_resumes_w
     wait_for(&cluster, lost, "files_lost", "replaced");
     set(&cluster, other, "paid");
     let file = cluster.directory.path().join("backup").display().to_string();
-    let saved = administer(&cluster, &[lost], &["backup", "save", &file]);
-    assert!(saved.contains("1 key") && !saved.contains("note:"), "a node that serves is preferred: {saved}");
+    let saved = administer(&cluster, &[lost, other], &["backup", "save", &file]);
+    assert!(saved.contains("1 key") && !saved.contains("note:"), "{saved}");
+    let complete = fs::read(&file).unwrap();
+    let refused = administer(&cluster, &[lost], &["backup", "save", &file]);
+    assert!(refused.contains("no endpoint can") && fs::read(&file).unwrap() == complete, "{refused}");
     cmd("KV.SNAPSHOT").arg("SAVE").exec(&mut cluster.connect(lost)).unwrap();
 
     fs::remove_dir(&directory).expect("nothing was written to it");

@@ -3,7 +3,7 @@
 use std::{fmt::Display, time::Duration};
 
 use bytes::Bytes;
-use paxos_server::Failure;
+use paxos_server::{Failure, internal::Take};
 
 use crate::{
     backup::Header,
@@ -29,13 +29,14 @@ pub(super) fn cannot_write(error: impl Display) -> Failure {
     Failure::error(format!("cannot write the backup: {error}"))
 }
 
-/// Sends `KV.BACKUP` with the subcommand `how`, for these `groups` or else for all.
+/// Begins a backup of these `groups`, or else of all.
 pub(super) async fn begin_part(
     endpoint: &str,
-    how: &str,
+    take: Take,
     groups: &[u32],
     timeout: Duration,
 ) -> Result<(Header, Client), CallError> {
+    let how = if take == Take::Served { "BEGIN" } else { "RESCUE" };
     let words: Vec<_> =
         ["KV.BACKUP".into(), how.into()].into_iter().chain(groups.iter().map(u32::to_string)).collect();
     let mut client = Client::connect(endpoint, timeout).await?;

@@ -2,10 +2,9 @@
 
 use std::{io::Write, time::Duration};
 
-use paxos::internal::SmallSet;
 use paxos_server::{
     Exit, Failure,
-    internal::{rescuers, with_progress},
+    internal::{Take, rescue_advice, with_progress},
 };
 
 use super::{
@@ -15,15 +14,23 @@ use super::{
 use crate::{
     admin::protocol::fetch_report,
     backup::Header,
-    net::{CallError, Client, ErrorCode, explain, redact, with_host},
+    net::{CallError, Client, ErrorCode, explain, redact},
     program::Result,
 };
 
 /// Downloads a backup from the first endpoint that can provide one, and flushes `to`.
-pub(crate) async fn download(endpoints: &[String], timeout: Duration, to: impl Write) -> Result<Header> {
-    let (header, mut client) = match begin(endpoints, timeout).await? {
+pub(crate) async fn download(
+    endpoints: &[String],
+    take: Take,
+    timeout: Duration,
+    to: impl Write,
+) -> Result<Header> {
+    let (header, mut client) = match begin(endpoints, take, timeout).await? {
         Begun::Whole(header, client) => (header, *client),
-        Begun::Sharded(endpoint) => return sharded::receive(endpoint, timeout, to).await,
+        Begun::Sharded(endpoint) => {
+            let rescued = if take == Take::AsItIs { endpoints } else { &[] };
+            return sharded::receive(endpoint, rescued, timeout, to).await;
+        }
     };
     let mut to = with_progress(header.bytes(), to);
     while let Some(chunk) = next_chunk(&mut client).await? {
@@ -38,11 +45,11 @@ enum Begun<'a> {
     Sharded(&'a str),
 }
 
-async fn begin(endpoints: &[String], timeout: Duration) -> Result<Begun<'_>> {
+async fn begin(endpoints: &[String], take: Take, timeout: Duration) -> Result<Begun<'_>> {
     let mut exit = Exit::Error;
     let mut failures = Vec::new();
     for endpoint in endpoints {
-        let mut error = match begin_part(endpoint, "BEGIN", &[], timeout).await {
+        let mut error = match begin_part(endpoint, take, &[], timeout).await {
             Ok((header, client)) => return Ok(Begun::Whole(header, Box::new(client))),
             Err(error) => error,
         };
@@ -61,31 +68,6 @@ async fn begin(endpoints: &[String], timeout: Duration) -> Result<Begun<'_>> {
         }
         failures.push(format!("{}: {}", redact(endpoint), explain(&error)));
     }
-    if let Some((header, client)) = begin_last_resort(endpoints, timeout).await {
-        return Ok(Begun::Whole(header, Box::new(client)));
-    }
-    let advice = "if a majority is permanently lost, run: kvstore backup save FILE --data-dir DIR";
+    let advice = rescue_advice("kvstore");
     Err(Failure::new(exit, format!("no endpoint can provide a backup ({}); {advice}", failures.join("; "))))
-}
-
-/// If some of the `endpoints` do not serve, asks the other members, and then takes the state of one of the former as it is.
-async fn begin_last_resort(endpoints: &[String], timeout: Duration) -> Option<(Header, Client)> {
-    let mut reports = Vec::new();
-    for endpoint in endpoints {
-        reports.extend(fetch_report(endpoint, None, timeout).await.map(|report| (endpoint, report)));
-    }
-    let rescuers = rescuers(reports.iter().map(|(endpoint, report)| (*endpoint, report)), None);
-    let known = rescuers.first()?;
-    let members = reports.iter().flat_map(|(_, report)| &report.groups).flat_map(|group| &group.members);
-    let others = members
-        .filter(|it| it.alive == Some(true) && reports.iter().all(|(_, report)| report.node_id != it.id));
-    let others: SmallSet<_> =
-        others.filter_map(|member| Some(with_host(known, member.resp.as_ref()?))).collect();
-    let attempts = others.iter().map(|it| (it, "BEGIN")).chain(rescuers.iter().map(|it| (it, "RESCUE")));
-    for (endpoint, how) in attempts.collect::<Vec<_>>() {
-        if let Ok(begun) = begin_part(endpoint, how, &[], timeout).await {
-            return Some(begun);
-        }
-    }
-    None
 }

@@ -14,7 +14,7 @@ use paxos::{ApplyCommand, plugins::Plugins, sessions::Command};
 use paxos_server::{
     Failure,
     backup::{BackupFormat, Directory, OpenMachine, Summary},
-    internal::{Table, utc, with_progress},
+    internal::{Table, Take, utc, with_progress},
 };
 use serde_json::json;
 
@@ -69,7 +69,16 @@ impl BackupFormat for Backups {
         timeout: Duration,
         to: Box<dyn Write + Send>,
     ) -> Result<Summary> {
-        Ok(summary(&Box::pin(download(endpoints, timeout, to)).await?))
+        Ok(summary(&Box::pin(download(endpoints, Take::Served, timeout, to)).await?))
+    }
+
+    async fn rescue(
+        &self,
+        endpoints: &[String],
+        timeout: Duration,
+        to: Box<dyn Write + Send>,
+    ) -> Result<Summary> {
+        Ok(summary(&Box::pin(download(endpoints, Take::AsItIs, timeout, to)).await?))
     }
 
     async fn salvage(

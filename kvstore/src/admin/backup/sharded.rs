@@ -10,7 +10,11 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use paxos::internal::{SmallMap, SmallSet, tasks::spawn_blocking};
-use paxos_server::{Exit, Failure, admin::PlacementReport, internal::with_progress};
+use paxos_server::{
+    Exit, Failure,
+    admin::PlacementReport,
+    internal::{Take, rescue_advice, with_progress},
+};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
@@ -32,8 +36,19 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 const BUFFERED_CHUNKS: usize = 2;
 
-pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Result<Header> {
-    let (groups, parts) = begin(seed, timeout).await?;
+/// The nodes at the endpoints in `rescued` provide the groups that they have, even if those do not serve.
+pub(super) async fn receive(
+    seed: &str,
+    rescued: &[String],
+    timeout: Duration,
+    to: impl Write,
+) -> Result<Header> {
+    let mut nodes = SmallSet::new();
+    for endpoint in rescued {
+        let failed = |error| Failure::error(format!("{}: {}", redact(endpoint), explain(&error)));
+        nodes.insert(fetch_report(endpoint, None, timeout).await.map_err(failed)?.node_id);
+    }
+    let (groups, parts) = begin(seed, &nodes, timeout).await?;
     let (headers, clients): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
     let header = merged_header(&headers, groups).map_err(interrupted)?;
     let (senders, parts): (Vec<_>, Vec<_>) = clients.iter().map(|_| mpsc::channel(BUFFERED_CHUNKS)).unzip();
@@ -74,7 +89,11 @@ pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Re
 }
 
 /// Returns the number of groups, and the backups that have begun, starting with that of the first group.
-async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Client)>)> {
+async fn begin(
+    seed: &str,
+    rescued: &SmallSet<u64>,
+    timeout: Duration,
+) -> Result<(usize, Vec<(Header, Client)>)> {
     let mut failed = SmallSet::new();
     let mut why = String::new();
     'attempts: for attempt in 0..ATTEMPTS {
@@ -82,7 +101,7 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
         let status = fetch_report(seed, None, timeout).await.map_err(|error| interrupted(explain(&error)))?;
         let placement = status.placement.ok_or_else(|| interrupted("the node has no placement map yet"))?;
         let mut parts = Vec::new();
-        for (node, groups) in assign(&placement, status.node_id, &failed) {
+        for (node, groups) in assign(&placement, status.node_id, rescued, &failed) {
             let address = placement.nodes.iter().find(|it| it.id == node).and_then(|it| it.endpoint.as_ref());
             let endpoint = match address {
                 _ if node == status.node_id => seed.to_owned(),
@@ -93,9 +112,8 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
                     continue 'attempts;
                 }
             };
-            // By then, each voter of a group that no replica serves has been tried.
-            let how = if attempt < ATTEMPTS - 2 { "BEGIN" } else { "RESCUE" };
-            match begin_part(&endpoint, how, &groups, timeout).await {
+            let take = if rescued.contains(&node) { Take::AsItIs } else { Take::Served };
+            match begin_part(&endpoint, take, &groups, timeout).await {
                 Ok(part) => parts.push(part),
                 Err(error) => {
                     why = format!("{}: {}", redact(&endpoint), explain(&error));
@@ -106,21 +124,29 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
         }
         return Ok((placement.group_count, parts));
     }
-    let advice = "if a group's majority is permanently lost, run: kvstore backup save FILE --data-dir DIR --data-dir ...";
-    Err(Failure::new(Exit::NoQuorum, format!("some groups cannot be backed up ({why}); {advice}")))
+    let advice = rescue_advice("kvstore");
+    Err(Failure::new(
+        Exit::NoQuorum,
+        format!("some groups cannot be backed up ({why}); {advice} --data-dir ..."),
+    ))
 }
 
-/// Each node with its groups. That of the first group is in front, and is usually the `seed`. Nodes that have
-/// `failed` are a last resort.
-fn assign(placement: &PlacementReport, seed: u64, failed: &SmallSet<u64>) -> Vec<(u64, Vec<u32>)> {
+/// Each node with its groups. That of the first group is in front, and is usually the `seed`. Nodes that are to be
+/// `rescued` come first, and those that have `failed` last.
+fn assign(
+    placement: &PlacementReport,
+    seed: u64,
+    rescued: &SmallSet<u64>,
+    failed: &SmallSet<u64>,
+) -> Vec<(u64, Vec<u32>)> {
     let is_down = |node: u64| placement.nodes.iter().any(|it| it.id == node && it.alive == Some(false));
+    let rank = |node: &u64| (is_down(*node), failed.contains(node), !rescued.contains(node));
     let nodes = [seed].into_iter().chain(placement.nodes.iter().map(|node| node.id));
-    let first = nodes.min_by_key(|node| (is_down(*node), failed.contains(node))).unwrap_or(seed);
+    let first = nodes.min_by_key(rank).unwrap_or(seed);
     let mut assigned = SmallMap::from([(first, vec![0])]);
     for group in &placement.groups {
         let load = |node: &u64| assigned.get(node).map_or(0, Vec::len);
-        let best =
-            group.voters.iter().min_by_key(|node| (is_down(**node), failed.contains(node), load(node)));
+        let best = group.voters.iter().min_by_key(|node| (rank(node), load(node)));
         assigned.entry(best.copied().unwrap_or(seed)).or_default().push(group.group);
     }
     let mut assigned = Vec::from_iter(assigned);

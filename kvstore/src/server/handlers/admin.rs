@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Row] = &[
         Flags::ADMIN.and(Flags::NO_MULTI).and(Flags::NOSCRIPT),
         run_async!(backup),
         "Streams a backup: BEGIN [group ...] returns its header, and NEXT the next chunk, which is empty at the end. \
-         RESCUE is like BEGIN, but accepts the state before a poison command. WAIT postpones the timeout of a minute",
+         RESCUE is like BEGIN, but accepts the state of a replica that does not serve. WAIT postpones the timeout of a minute",
     ),
     Row::new(
         "kv.leader",

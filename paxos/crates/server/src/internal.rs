@@ -8,9 +8,9 @@ pub use crate::{
     admin::{
         failover::{CONNECT_TIMEOUT, Effect, with_failover},
         health::{Health, Verdict},
-        rescuers::rescuers,
+        remote::Take,
     },
-    backup::rescue::rescue_caveat,
+    backup::rescue::{rescue_advice, rescue_caveat},
     cli::{
         node_options::listener,
         options::{ClientOptions, OutputFormat},

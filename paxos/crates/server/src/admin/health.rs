@@ -314,7 +314,8 @@ impl<'a> Voters<'a> {
         if all == 0 {
             (Health::Warning, "the nodes know no voters yet: they are joining a cluster".into())
         } else if up < needed && self.conditions.values().any(|it| it.forbids_restart()) {
-            let advice = format!("stop no node before '{program} backup save FILE' has succeeded");
+            let advice =
+                format!("stop no node before '{program} backup save FILE --rescue ENDPOINT' has succeeded");
             (Health::Down, format!("{status}, {needed} are needed: {}; {advice}", self.remedy("or")))
         } else if up < needed && has_link_fault {
             // They may be acknowledging writes, which a new cluster from a survivor would lose.

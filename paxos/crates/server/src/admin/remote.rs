@@ -20,11 +20,10 @@ use super::{
     protocol::Protocol as _,
     report::{MemberReport, Report},
     request::Action,
-    rescuers::rescuers,
     skipping,
 };
 use crate::{
-    backup::{file::BackupHeader, stream},
+    backup::{file::BackupHeader, rescue::rescue_advice, stream},
     failure::Failure,
     net::{Certificates, Secret},
     program::Program,
@@ -33,6 +32,15 @@ use crate::{
 };
 
 type Result<T = (), E = Failure> = std::result::Result<T, E>;
+
+/// Which state a backup may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Take {
+    /// Only one with every acknowledged command.
+    Served,
+    /// Whichever the endpoints have.
+    AsItIs,
+}
 
 /// Administers a cluster, as the subcommands of the same names do. It connects for each request, and fails over
 /// between its endpoints. Every change is idempotent: after an error, repeat it.
@@ -177,8 +185,18 @@ impl Admin {
     /// Saves a backup that includes every acknowledged command. `file` is replaced once the backup is complete,
     /// verified and durable.
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<BackupHeader> {
-        let (file, writer) = NewFile::create(file.as_ref())?;
-        let header = self.download(writer).await?;
+        self.save(file.as_ref(), Take::Served).await
+    }
+
+    /// Like [`backup`](Self::backup), but takes the state of the first endpoint that has one, even if it does not serve.
+    /// The header's caveats then say what the backup may lack.
+    pub async fn rescue(&self, file: impl AsRef<Path>) -> Result<BackupHeader> {
+        self.save(file.as_ref(), Take::AsItIs).await
+    }
+
+    async fn save(&self, file: &Path, take: Take) -> Result<BackupHeader> {
+        let (file, writer) = NewFile::create(file)?;
+        let header = self.download(take, writer).await?;
         spawn_blocking(|| file.finish()).await.map_err(Failure::error)??;
         Ok(header)
     }
@@ -227,13 +245,13 @@ impl Admin {
     }
 
     /// Returns the first header, with the caveats of all parts.
-    pub(crate) async fn download(&self, to: impl Write + Send + 'static) -> Result<BackupHeader> {
+    pub(crate) async fn download(&self, take: Take, to: impl Write + Send + 'static) -> Result<BackupHeader> {
         let Some(count) = shard_count(&self.any_status().await.map_err(|it| self.no_backup(&it))?) else {
-            return Ok(self.download_part(&self.client().endpoints, None, to).await?.0);
+            return Ok(self.download_part(take, &self.client().endpoints, None, to).await?.0);
         };
-        let (mut whole, mut to) = self.download_shard(GROUP, to).await?;
+        let (mut whole, mut to) = self.download_shard(take, GROUP, to).await?;
         for group in 2..=count {
-            let (part, rest) = self.download_shard(GroupId(group.into()), to).await?;
+            let (part, rest) = self.download_shard(take, GroupId(group.into()), to).await?;
             whole = whole.merge(part);
             to = rest;
         }
@@ -243,63 +261,45 @@ impl Admin {
     /// Asks for the placement again, because shards move during a long backup.
     async fn download_shard<W: Write + Send + 'static>(
         &self,
+        take: Take,
         group: GroupId,
         to: W,
     ) -> Result<(BackupHeader, W)> {
         let known = self.client().endpoints;
+        if take == Take::AsItIs
+            && let Ok(body) = self.begin_backup(take, &known, Some(group)).await
+        {
+            return stream::receive(body, to).await.map_err(Failure::error);
+        }
         let placement = self.any_status().await?.placement.unwrap_or_default();
         let voters = placement.groups.iter().filter(|it| it.group == group.0).flat_map(|it| &it.voters);
         let nodes = voters.filter_map(|voter| placement.nodes.iter().find(|node| node.id == *voter));
         let endpoint =
             |node: &NodePlacement| Some(self.http.with_address(known.first()?, node.endpoint.as_ref()?));
         let endpoints: Vec<_> = nodes.filter_map(endpoint).chain(known.iter().cloned()).collect();
-        self.download_part(&endpoints, Some(group), to).await
+        self.download_part(Take::Served, &endpoints, Some(group), to).await
     }
 
     async fn download_part<W: Write + Send + 'static>(
         &self,
+        take: Take,
         endpoints: &[String],
         shard: Option<GroupId>,
         to: W,
     ) -> Result<(BackupHeader, W)> {
-        let mut body = self.begin_backup("backup", endpoints, shard).await;
-        if body.is_err()
-            && let Some(begun) = self.begin_last_resort(endpoints, shard).await
-        {
-            body = begun;
-        }
-        stream::receive(body.map_err(|it| self.no_backup(&it))?, to).await.map_err(Failure::error)
+        let body = self.begin_backup(take, endpoints, shard).await.map_err(|it| self.no_backup(&it))?;
+        stream::receive(body, to).await.map_err(Failure::error)
     }
 
-    /// If some of the `endpoints` do not serve, asks the other members that are ready, and then takes the state of
-    /// one of the former as it is.
-    async fn begin_last_resort(&self, endpoints: &[String], shard: Option<GroupId>) -> Option<Result<Body>> {
-        let answers = Client { endpoints: endpoints.to_vec(), ..self.client() }.ask_cluster().await;
-        let reports = answers.iter().filter_map(|(endpoint, report)| Some((endpoint, report.as_ref().ok()?)));
-        let (given, others): (Vec<_>, Vec<_>) =
-            reports.partition(|(endpoint, _)| endpoints.contains(endpoint));
-        let rescuers = Some(rescuers(given, shard.map(|shard| shard.0))).filter(|it| !it.is_empty())?;
-        let ready: Vec<_> =
-            others.into_iter().filter(|(_, report)| report.ready).map(|(it, _)| it.clone()).collect();
-        if !ready.is_empty()
-            && let Ok(body) = self.begin_backup("backup", &ready, shard).await
-        {
-            return Some(Ok(body));
-        }
-        Some(self.begin_backup("rescue", &rescuers, shard).await)
-    }
-
-    async fn begin_backup(&self, route: &str, endpoints: &[String], shard: Option<GroupId>) -> Result<Body> {
-        let path = self.http.group_path(route, shard);
+    async fn begin_backup(&self, take: Take, endpoints: &[String], shard: Option<GroupId>) -> Result<Body> {
+        let path = self.http.group_path(if take == Take::Served { "backup" } else { "rescue" }, shard);
         let begin =
             |endpoint, _, timeout| self.http.open(Method::POST, endpoint, &path, String::new(), timeout);
         with_failover(&self.http, endpoints, self.timeout, Effect::Idempotent, begin).await
     }
 
     fn no_backup(&self, cause: &Failure) -> Failure {
-        let program = self.http.program;
-        let advice =
-            format!("if a majority is permanently lost, run: {program} backup save FILE --data-dir DIR");
+        let advice = rescue_advice(self.http.program.name);
         Failure::new(cause.exit, format!("no endpoint can provide a backup ({cause}); {advice}"))
     }
 

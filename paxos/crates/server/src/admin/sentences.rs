@@ -39,9 +39,12 @@ fn wording(program: Program, kind: AlarmKind, peer: Option<u64>) -> (String, Str
                 ". If they cannot answer and the copy is current, run '{program} member trust --data-dir DIR' on its machine"
             ),
         ),
-        AlarmKind::DirectoryLost => {
-            ("", ". Put them back, or save a backup before you stop the node, and then rebuild it".into())
-        }
+        AlarmKind::DirectoryLost => (
+            "",
+            format!(
+                ". Put them back, or run '{program} backup save FILE --rescue ENDPOINT' before you stop the node, and then rebuild it"
+            ),
+        ),
         AlarmKind::NoMajority => ("group ", ": start them, or recover the cluster".into()),
         AlarmKind::WitnessBehind => {
             return (format!("witness {} is behind", peer.unwrap_or_default()), String::new());

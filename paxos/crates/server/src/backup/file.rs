@@ -41,7 +41,7 @@ pub struct BackupHeader {
     pub slot: u64,
     /// Milliseconds since the Unix epoch.
     pub taken_at: u64,
-    /// What a backup of a stopped node may lack, or include in excess.
+    /// What a rescued backup may lack, or include in excess.
     pub caveats: Vec<String>,
     /// The number of shards; 0 if the service is not sharded.
     pub shards: u16,
@@ -166,7 +166,9 @@ impl<R: Read> Reader<R> {
         let damaged = || invalid(format!("the block at byte {offset} is damaged"));
         let mut read = |bytes: &mut [u8]| {
             self.from.read_exact(bytes).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => invalid(format!("it is truncated after byte {offset}")),
+                io::ErrorKind::UnexpectedEof => {
+                    invalid(format!("it is truncated within the block at byte {offset}"))
+                }
                 _ => error,
             })
         };

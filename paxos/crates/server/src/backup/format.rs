@@ -25,13 +25,24 @@ pub trait BackupFormat: Debug + Send + Sync {
     /// Reads a whole backup. Fails unless it is complete, intact, and this program's.
     fn verify(&self, from: &mut dyn Read) -> Result<Summary>;
 
-    /// Writes a backup of the running cluster at `endpoints`, and flushes `to`.
+    /// Writes a backup of the running cluster at `endpoints`, and flushes `to`. It has every acknowledged write.
     async fn download(
         &self,
         endpoints: &[String],
         timeout: Duration,
         to: Box<dyn Write + Send>,
     ) -> Result<Summary>;
+
+    /// Like [`download`](Self::download), but takes the states that these nodes have, even if they do not serve. The
+    /// backup's caveats must say so.
+    async fn rescue(
+        &self,
+        _endpoints: &[String],
+        _timeout: Duration,
+        _to: Box<dyn Write + Send>,
+    ) -> Result<Summary> {
+        Err(Failure::usage("this program cannot rescue a running node; stop it, and use --data-dir"))
+    }
 
     /// Writes a backup of stopped nodes, with a [`Salvage`](super::Salvage) in `scratch`, and flushes `to`.
     async fn salvage(
@@ -101,7 +112,7 @@ pub struct Summary {
 /// The caveat of a backup that has the state of `group` before a poison command.
 pub(crate) fn poison_caveat(group: GroupId, poison: &Poison) -> String {
     format!(
-        "group {group}: this is the state before the poison command in slot {}; if another node has got past that, \
+        "group {group}: this rescued state is the one before the poison command in slot {}; if another node has got past that, \
          its later writes are missing",
         poison.slot
     )

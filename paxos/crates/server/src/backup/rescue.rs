@@ -1,4 +1,4 @@
-//! The backup of a replica that does not serve. It is the last resort, because another may have a later or better state.
+//! The backup of a replica that does not serve. Only an operator may ask for it, because another may have a later or better state.
 
 use paxos::{Group, node::Condition};
 
@@ -13,8 +13,21 @@ pub fn rescue_caveat(replica: &Group) -> Option<String> {
     }
     let name = serde_json::json!(condition)["name"].as_str()?.to_owned();
     Some(format!(
-        "group {group}: this is the state of node {}, whose condition is '{name}'; no majority has confirmed it, and \
+        "group {group}: this state was rescued from node {}, whose condition is '{name}'; no majority has confirmed it, and \
          another node may have later writes or other data",
         replica.node()
     ))
+}
+
+/// What an operator can do if no replica that serves has provided a backup.
+pub fn rescue_advice(program: &str) -> String {
+    format!(
+        "to take the state of a node that runs but does not serve, add --rescue ENDPOINT to '{program} backup save'; if a \
+         majority is permanently lost, run: {program} backup save FILE --data-dir DIR"
+    )
+}
+
+/// Logs the caveats of a backup that is being restored.
+pub(crate) fn warn_of_caveats(caveats: &[String]) {
+    caveats.iter().for_each(|caveat| tracing::warn!("the backup may lack acknowledged writes: {caveat}"));
 }

@@ -33,7 +33,11 @@ pub(crate) enum BackupCommand {
         /// The output file, s3://bucket/name or file:///path; - for standard output. An existing backup is replaced
         /// once the new one is complete. Under the URL of a directory or an archive, the backup gets a new name
         file: PathBuf,
-        /// Read this data directory of a stopped node, or a copy of it, instead of a running cluster. Use it
+        /// Take the state of the node at this endpoint, even if it does not serve. The backup may then lack
+        /// acknowledged writes. For a sharded cluster, you may name several nodes
+        #[arg(long, value_name = "ENDPOINT", value_delimiter = ',', conflicts_with = "data_dir")]
+        rescue: Vec<String>,
+        /// Read this data directory of a stopped node, or a copy of any node's, instead of a running cluster. Use it
         /// when a majority is permanently lost. The directory is not modified, but a temporary copy is made
         /// next to the output file. For a sharded cluster, repeat it for each surviving node
         #[arg(long, value_name = "DIR")]
@@ -74,9 +78,12 @@ pub(super) fn run(command: &BackupCommand, program: Program, format: &dyn Backup
 
 async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupFormat) -> Result {
     let (output, text, json) = match command {
-        BackupCommand::Save { file, data_dir, replaced, client, access } => {
+        BackupCommand::Save { file, rescue, data_dir, replaced, client, access } => {
             let (backup, writer) = NewBackup::create(file, access)?;
             let save = async {
+                if !rescue.is_empty() {
+                    return format.rescue(rescue, client.timeout, writer).await;
+                }
                 if data_dir.is_empty() {
                     return format.download(&client.endpoints, client.timeout, writer).await;
                 }
@@ -107,9 +114,12 @@ async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupF
             )));
         }
         BackupCommand::Verify(options) => {
-            let Summary { line, json, .. } =
+            let Summary { line, json, caveats, .. } =
                 format.verify(&mut options.open()?).map_err(|it| options.unusable(it))?;
-            (options.output, format!("{} is valid: {line}", options.file.display()), json)
+            let verdict =
+                if caveats.is_empty() { "valid" } else { "intact, but may lack acknowledged writes" };
+            let notes = caveats.iter().map(|caveat| format!("\nnote: {caveat}")).collect::<Vec<_>>().concat();
+            (options.output, format!("{} is {verdict}: {line}{notes}", options.file.display()), json)
         }
         BackupCommand::Show(options) => {
             let mut input = options.open()?;

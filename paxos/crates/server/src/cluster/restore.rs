@@ -40,7 +40,7 @@ pub(super) async fn new_manifest(
     if setup.is_witness {
         return Err(ConfigError::WitnessRestores(file.flag()).into());
     }
-    let BackupIdentity { id, groups } = setup.plan_restore(file).await?;
+    let BackupIdentity { id, groups, .. } = setup.plan_restore(file).await?;
     let backup = Some(Record::loading(id, manifest.members.len()));
     let manifest = Manifest {
         cluster: ClusterId(fastrand::u64(1..)),

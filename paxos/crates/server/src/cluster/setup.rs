@@ -9,7 +9,7 @@ use paxos_transports::internal::Keyed as _;
 use super::keys;
 use crate::{
     archive::Store,
-    backup::BackupFormat,
+    backup::{BackupFormat, rescue::warn_of_caveats},
     config::NodeConfig,
     error::{ConfigError, GroupCountError, StartError},
     manifest::{Manifest, begin_first_start},
@@ -38,6 +38,7 @@ pub(crate) struct Setup {
 pub(super) struct BackupIdentity {
     pub(super) id: String,
     pub(super) groups: u16,
+    caveats: Vec<String>,
 }
 
 impl Setup {
@@ -87,6 +88,7 @@ impl Setup {
         let source = source.clone();
         let read = self.prober.platform.blocking(move || setup.read_backup(&source));
         let backup = read.await.map_err(StartError::StartupAborted)??;
+        warn_of_caveats(&backup.caveats);
         Ok(BackupIdentity { groups: self.groups.unwrap_or(backup.groups), ..backup })
     }
 
@@ -95,18 +97,24 @@ impl Setup {
             // Only the first member needs the file, so its name identifies it.
             if source.is_import {
                 let file = source.name.file_name().context("it has no name")?;
-                return Ok(BackupIdentity { id: format!("import of {}", file.display()), groups: 1 });
+                return Ok(BackupIdentity {
+                    id: format!("import of {}", file.display()),
+                    groups: 1,
+                    caveats: Vec::new(),
+                });
             }
-            let (id, groups) = match source.open(self.program, None)?.source {
+            let (id, groups, caveats) = match source.open(self.program, None)?.source {
                 Source::Backup(mut from) => {
                     let summary = self.backups.describe(&mut from)?;
-                    ((!is_url(&source.name)).then_some(summary.id), summary.groups)
+                    ((!is_url(&source.name)).then_some(summary.id), summary.groups, summary.caveats)
                 }
-                Source::Archive(archive) => (None, archive.groups().try_into().unwrap_or(u16::MAX)),
+                Source::Archive(archive) => {
+                    (None, archive.groups().try_into().unwrap_or(u16::MAX), Vec::new())
+                }
                 Source::Import(_) => bail!("it is not a backup"),
             };
             GroupCountError::check(groups)?;
-            Ok(BackupIdentity { id: id.unwrap_or_else(|| source.url_id()), groups })
+            Ok(BackupIdentity { id: id.unwrap_or_else(|| source.url_id()), groups, caveats })
         };
         read().map_err(|error| StartError::restoring(source, error))
     }

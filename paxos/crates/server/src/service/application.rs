@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     admin::Http,
-    backup::{BackupFormat, file},
+    backup::{BackupFormat, file, rescue::warn_of_caveats},
     draining::Draining,
     error::StartError,
     failure::{Failure, Result},
@@ -160,7 +160,12 @@ fn end_watches_when(draining: Draining, replica: &Arc<dyn Serving>) {
 fn check_shards(program: Program, count: u16, source: Source) -> anyhow::Result<()> {
     let found = match source {
         Source::Archive(archive) => archive.groups(),
-        Source::Backup(from) => file::verify(program, from)?.shards.into(),
+        Source::Backup(from) => {
+            let header = file::verify(program, from)?;
+            // The server has seen only the header of the first shard.
+            warn_of_caveats(&header.caveats);
+            header.shards.into()
+        }
         Source::Import(_) => 1,
     };
     ensure!(found == usize::from(count), "this program has {count} shards, but it has {}", found.max(1));

@@ -4,7 +4,7 @@ use std::{
     fmt,
     io::{self, Read, Write},
     ops::Range,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -16,10 +16,11 @@ use paxos::{ApplyCommand, GroupId, StateMachine, sessions::Command};
 
 use super::{
     directory::DataDir,
+    salvage::most_recent,
     state::{Open, State},
 };
 use crate::{
-    admin::{Admin, Http},
+    admin::{Admin, Http, remote::Take},
     backup::{
         BackupFormat, Directory, OpenMachine, Salvage, Summary,
         file::{self, BackupHeader},
@@ -45,6 +46,10 @@ impl Backups {
         Self { open: state.open_machine(), shards: state.shards(), http }
     }
 
+    fn admin(&self, endpoints: &[String], timeout: Duration) -> Admin {
+        Admin::over(self.http.clone(), endpoints.to_vec()).with_timeout(timeout)
+    }
+
     async fn save_directories(
         &self,
         directories: &[Directory],
@@ -58,13 +63,12 @@ impl Backups {
         let paths = salvage.paths();
         let mut headers = Vec::new();
         for group in (GROUP.0..=self.shards.max(1).into()).map(GroupId) {
-            let open = |index: usize| {
-                let data = DataDir::new(program, &paths[index]);
-                let data = if self.shards > 0 { data.shard(group) } else { data };
-                paxos::internal::directory::create(&data.root)?;
-                Ok((self.open)(&data)?.into_machine())
+            let place = |path: &PathBuf| {
+                let data = DataDir::new(program, path);
+                if self.shards > 0 { data.shard(group) } else { data }
             };
-            let found = salvage.most_recent(group, open, |machine| machine).await?;
+            let places: Vec<_> = paths.iter().map(place).collect();
+            let found = most_recent(&mut salvage, group, &self.open, &places).await?;
             let Directory { cluster, owner, .. } = &directories[found.index];
             let mut header =
                 BackupHeader::new(program, cluster.clone(), owner.node, groups, group, found.state.applied());
@@ -93,8 +97,16 @@ impl BackupFormat for Backups {
         timeout: Duration,
         to: Box<dyn Write + Send>,
     ) -> Result<Summary> {
-        let admin = Admin::over(self.http.clone(), endpoints.to_vec()).with_timeout(timeout);
-        admin.download(counted(to)).await.map(summary)
+        self.admin(endpoints, timeout).download(Take::Served, counted(to)).await.map(summary)
+    }
+
+    async fn rescue(
+        &self,
+        endpoints: &[String],
+        timeout: Duration,
+        to: Box<dyn Write + Send>,
+    ) -> Result<Summary> {
+        self.admin(endpoints, timeout).download(Take::AsItIs, counted(to)).await.map(summary)
     }
 
     async fn salvage(

@@ -41,7 +41,7 @@ impl DataDir {
         Self { root: self.shards().join(group.to_string()), ..*self }
     }
 
-    /// For the state machines that the restore of a shard needs only temporarily.
+    /// For the state machines that a rescue or the restore of a shard needs only temporarily.
     pub(crate) fn scratch(&self) -> Self {
         Self::new(self.program, &self.root.join("scratch"))
     }

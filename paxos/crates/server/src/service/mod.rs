@@ -8,6 +8,7 @@ mod host;
 mod replay;
 mod rescue;
 mod running;
+mod salvage;
 mod set_aside;
 pub(crate) mod state;
 

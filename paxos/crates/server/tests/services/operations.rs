@@ -57,7 +57,7 @@ fn a_sqlite_file_becomes_three_tls_nodes_and_survives_the_loss_of_one_two_and_al
     eventually("orders backup save", || cluster.run(&cluster.remote("status")).1.replace('\n', " "));
     cluster.expect("backup save survivor.backup --data-dir 4", 1, "a node is running on it");
     cluster.kill(4);
-    cluster.expect("backup save survivor.backup --data-dir 4", 0, "only the data of node 4");
+    cluster.expect("backup save survivor.backup --data-dir 4", 0, "rescued from the files of node 4");
     cluster.bootstrap("--restore survivor.backup");
     assert_eq!(order(&cluster, 3, 1), "6 200");
 
@@ -107,7 +107,7 @@ fn damage_is_repaired_and_an_operator_chooses_among_three_different_databases() 
     eventually("the replicas differ", || status().1.replace('\n', " "));
     assert_ne!(status().0, 0);
     (1..=3).for_each(|node| _ = eventually("member adopt", || cluster.get(node, "/stock/nails")));
-    cluster.admin("backup save disputed.backup");
+    cluster.expect(&cluster.rescue("disputed.backup", 2), 0, "rescued from node 2");
     eventually("node 3: 'nailb', 9", || cluster.run(&cluster.remote("member diff")).1);
     for command in ["member diff", "member adopt 3"] {
         cluster.expect(&cluster.remote(command).replace("--password-file password", ""), 1, "password");

@@ -80,7 +80,7 @@ fn the_writes_before_a_poison_command_are_archived_and_backed_up() {
     eventually("--restore-to", || cluster.run(&format!("archive log {url} --contains Add")).1);
     let probe = cluster.curl(&cluster.http(1), "/livez", &[]);
     assert!(probe.contains("has halted") && !probe.contains("panic"), "{probe}");
-    cluster.expect(&cluster.remote("backup save halted"), 0, "before the poison command");
+    cluster.expect(&cluster.rescue("halted", 1), 0, "before the poison command");
     // Node 1 has halted at the command. A node outside the quorum may not have received it.
     cluster.kill(1);
     cluster.expect("backup save offline --data-dir 1", 0, "the rest is omitted");
@@ -95,7 +95,7 @@ fn the_writes_before_a_poison_command_are_archived_and_backed_up() {
         }
         if listed.matches("paused").count() >= 3 { listed } else { String::new() }
     });
-    cluster.expect(&cluster.remote("backup save paused"), 0, "before the poison command");
+    cluster.expect(&cluster.rescue("paused", 1), 0, "before the poison command");
     for source in [&url, "halted", "offline", "paused"] {
         cluster.bootstrap(&format!("--restore {source}"));
         assert_eq!(cluster.admin("add 1"), "6", "{source}");

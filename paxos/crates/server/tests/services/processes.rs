@@ -114,6 +114,11 @@ impl Cluster {
         self.ok(&self.remote(line))
     }
 
+    /// The command line that rescues the state of `node`.
+    pub(crate) fn rescue(&self, file: &str, node: usize) -> String {
+        self.remote(&format!("backup save {file} --rescue {}", self.http(node)))
+    }
+
     fn credentials(&self, name: &str) -> String {
         if !self.is_secure {
             return String::new();
