@@ -9,13 +9,13 @@ use std::{
     boxed::Box,
     collections::BTreeSet,
     format,
-    pin::Pin,
     string::String,
     sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
     vec,
     vec::Vec,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, oneshot, watch},
     time::Instant,
@@ -91,10 +91,7 @@ const SMALL_SNAPSHOT_BYTES: u64 = 64 << 20;
 /// The maximum number of pending administrative requests per group.
 const MAX_RESPONDERS: usize = 1_024;
 
-/// A future that is compiled once, in this crate. An `async fn` is compiled in each crate that awaits it.
-type Compiled<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-type Erased = NodeBuilder<Box<dyn Storage>, Box<dyn Transport>>;
+type BoxedBuilder = NodeBuilder<Box<dyn Storage>, Box<dyn Transport>>;
 
 /// The slot of the newest intact snapshot, or zero.
 fn newest_slot(found: &Found) -> Slot {
@@ -124,11 +121,12 @@ async fn wake_when_halted(mut reason: watch::Receiver<Option<String>>, routes: A
 }
 
 impl Node {
-    pub(super) fn start(builder: Erased) -> Compiled<'static, Result<Self, NodeError>> {
+    /// Boxed, because an `async fn` is compiled in each crate that awaits it.
+    pub(super) fn start(builder: BoxedBuilder) -> BoxFuture<'static, Result<Self, NodeError>> {
         Box::pin(Self::open(builder))
     }
 
-    async fn open(builder: Erased) -> Result<Self, NodeError> {
+    async fn open(builder: BoxedBuilder) -> Result<Self, NodeError> {
         let NodeBuilder {
             storage,
             transport,
@@ -343,7 +341,7 @@ impl Node {
         group: GroupId,
         initial: Option<Membership>,
         machine: Box<dyn AnyMachine>,
-    ) -> Compiled<'_, Result<Group, NodeError>> {
+    ) -> BoxFuture<'_, Result<Group, NodeError>> {
         Box::pin(async move {
             if let Some(membership) = &initial {
                 self.check_initial(group, membership)?;

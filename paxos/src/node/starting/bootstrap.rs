@@ -2,6 +2,7 @@
 
 use std::{boxed::Box, format, string::String, sync::Arc, vec};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::super::{
@@ -11,7 +12,6 @@ use super::super::{
     storage::{Done, Job, Write},
     tombstones,
 };
-use super::Compiled;
 use crate::{
     core::Tombstone,
     host::{
@@ -66,7 +66,7 @@ impl Node {
         group: GroupId,
         address: String,
         machine: Box<dyn AnyMachine>,
-    ) -> Compiled<'_, Result<Group, NodeError>> {
+    ) -> BoxFuture<'_, Result<Group, NodeError>> {
         Box::pin(async move {
             self.check_machine(group, &*machine)?;
             let (_changing, recovered) = self.reserve_group(group).await?;

@@ -12,7 +12,8 @@ use paxos_server::{
 };
 use serde::{Deserialize, Serialize, Serializer};
 
-/// A `strict` release rejects amounts above 100, and an `endless` one never finishes saving a total of 13.
+/// A `strict` release rejects amounts above 100. A `large` one is slow to serialize, and an `endless` one never finishes
+/// that with a total of 13.
 static RELEASE: LazyLock<String> = LazyLock::new(|| std::env::var("RELEASE").unwrap_or_default());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +30,9 @@ pub(crate) struct Total(#[serde(serialize_with = "write_sum")] i64, Option<i64>)
 fn write_sum<S: Serializer>(sum: &i64, serializer: S) -> Result<S::Ok, S::Error> {
     if *sum == 13 && RELEASE.ends_with("endless") {
         std::thread::sleep(Duration::MAX);
+    }
+    if RELEASE.contains("large") {
+        std::thread::sleep(Duration::from_millis(200));
     }
     sum.serialize(serializer)
 }

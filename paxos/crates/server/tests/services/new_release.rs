@@ -81,7 +81,7 @@ impl Service {
                 self.cluster.curl(&self.cluster.http(*node), "/status", &[])
             });
         }
-        self.cluster.expect(&self.cluster.remote("status"), 1, "member adopt");
+        eventually("(4, ", || format!("{:?}", self.cluster.run(&self.cluster.remote("status"))));
     }
 }
 
@@ -175,9 +175,13 @@ fn only_the_release_that_reproduces_an_archive_restores_it() {
     eventually("but the cluster recorded", || service.cluster.run(&format!("archive verify {url}")).1);
     service.cluster.destroy(1);
     service.flags = format!("--cluster 1={} --restore {url}", service.cluster.peer(1));
-    let (status, said) = service.cluster.run(&service.cluster.serve(1, &service.flags));
-    assert!(status != 0 && said.contains("Restore with the release that wrote the archive"), "{said}");
-    service.start(0, "memory");
+    // The restore of a large state leaves out some digests.
+    for release in ["memory strict", "memory large strict"] {
+        service.cluster.release = release;
+        let (status, said) = service.cluster.run(&service.cluster.serve(1, &service.flags));
+        assert!(status != 0 && said.contains("Restore with the release that wrote the archive"), "{said}");
+    }
+    service.start(0, "memory large");
     service.expect_total(500);
 }
 
