@@ -157,13 +157,14 @@ pub async fn replay(
             break;
         }
     }
-    Ok(Replayed {
-        upto: upto.max(machine.reaches()),
-        chosen: recovered.hard_state.chosen,
-        last,
-        gap,
-        differs_at,
-    })
+    let reached = upto.max(machine.reaches());
+    // A database that is ahead of the gap has not missed that entry.
+    if reached > upto {
+        gap = gap
+            .filter(|_| reached < last)
+            .map(|_| "the log does not continue from the last checkpoint".into());
+    }
+    Ok(Replayed { upto: reached, chosen: recovered.hard_state.chosen, last, gap, differs_at })
 }
 
 /// Why the `commands` of `slot` must not be applied. A replay that crashed like the node would recover nothing.

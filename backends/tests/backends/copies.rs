@@ -7,7 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{GroupId, Slot, Storage};
-use paxos_backends::{Backend, internal::open_remains};
+use paxos_backends::{
+    Backend,
+    internal::{WalOptions, open_remains, open_wal},
+};
 use paxos_testkit::search;
 
 use crate::support::{DURABLE, OWNER, accept, block_on, hard_state, open, recover, write};
@@ -88,12 +91,30 @@ fn a_copy_during_writes_has_every_earlier_entry() {
 #[ignore = "slow"]
 fn a_copy_during_which_the_engine_replaces_its_files_has_the_entries_that_were_in_finished_ones() {
     // LevelDB writes a table after 32 slots of this size, and SQLite a checkpoint after 16.
-    for backend in DURABLE {
+    for backend in [Backend::LevelDb, Backend::Sqlite] {
         for seed in search::seeds(0..6) {
             let (intact, _) = block_on(copy_and_read(backend, seed, 128 << 10, 40, 20));
             assert!(intact >= 30, "{backend}, seed {seed}: {intact}");
         }
     }
+}
+
+#[test]
+fn a_copy_of_a_wal_that_lacks_a_segment_has_the_entries_on_both_sides() {
+    let directory = tempfile::tempdir().unwrap();
+    block_on(async {
+        let options = WalOptions::default().segment_bytes(64 << 10);
+        let mut storage = open_wal(directory.path(), OWNER, options).unwrap();
+        storage.recover().await.unwrap();
+        for slot in 1..=9 {
+            write(&mut storage, vec![accept(0, slot, 1, payload(slot, 16 << 10))]).await.unwrap();
+        }
+        drop(storage);
+        fs::remove_file(directory.path().join("wal/segment-0000000000000002")).unwrap();
+        let mut remains = open_remains(Backend::Wal, directory.path(), OWNER).await.unwrap().unwrap();
+        let index = remains.recover().await.unwrap().groups.remove(&GroupId(0)).unwrap().index;
+        assert!(index.len() < 9 && index.contains_key(&Slot(1)) && index.contains_key(&Slot(9)), "{index:?}");
+    });
 }
 
 #[test]

@@ -478,6 +478,10 @@ impl Engine for Log {
         self.replay(opening, visit)
     }
 
+    async fn scavenge(&mut self, opening: Opening, visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        self.replay_all(opening, visit)
+    }
+
     async fn start(&mut self, ledger: &Ledger) -> Result<(), StorageError> {
         self.clean_up()?;
         // Continues in a new segment, so that a copy can replace any of the existing ones.

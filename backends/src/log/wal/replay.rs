@@ -5,6 +5,7 @@ use paxos::storage::{Finding, StorageError};
 
 use super::{
     blocks::BLOCK_BYTES,
+    disk::Disk,
     frame::{self, Change, Frame, Frames},
     log::{Cleanup, Log, Place, Segment},
     spares,
@@ -31,9 +32,30 @@ impl Log {
         opening: Opening,
         visit: &mut Visit<'_>,
     ) -> Result<Vec<Finding>, StorageError> {
+        self.open_files(opening)?;
+        self.replay_segments(opening, visit)
+    }
+
+    /// Like [`replay`](Self::replay), and then also for the segments before each gap in the numbers.
+    pub(super) fn replay_all(&mut self, opening: Opening, visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        self.replay(opening, visit)?;
+        let mut detached = std::mem::take(&mut self.detached);
+        while !detached.is_empty() {
+            let mut earlier = Self::new(self.path.clone(), self.wanted_bytes(), Disk::failing_at(u64::MAX));
+            earlier.open_last_run(detached)?;
+            earlier.replay_segments(opening, visit)?;
+            detached = std::mem::take(&mut earlier.detached);
+        }
+        Ok(())
+    }
+
+    fn replay_segments(
+        &mut self,
+        opening: Opening,
+        visit: &mut Visit<'_>,
+    ) -> Result<Vec<Finding>, StorageError> {
         let frames = Frames::new(opening.identity);
         self.frames = Some(frames);
-        self.open_files(opening)?;
         let mut last: Option<Last> = None;
         // Set if a partially written frame follows the last one.
         let mut begun = None;
@@ -123,7 +145,6 @@ impl Log {
         Ok(())
     }
 
-    /// Opens the run of consecutively numbered segments that ends with the newest.
     fn open_files(&mut self, opening: Opening) -> Result<(), StorageError> {
         if opening.is_new() {
             self.disk.create_directory(&self.path)?;
@@ -141,6 +162,12 @@ impl Log {
                 spare.push((number, bytes));
             }
         }
+        self.cleanup.spares = spare;
+        self.open_last_run(numbers)
+    }
+
+    /// Opens the run of consecutively numbered segments that ends with the newest. `numbers` has each with its size.
+    fn open_last_run(&mut self, mut numbers: Vec<(u64, u64)>) -> Result<(), StorageError> {
         numbers.sort_unstable();
         let run = numbers
             .windows(2)
@@ -150,7 +177,6 @@ impl Log {
             let file = self.disk.open(self.segment_path(number))?;
             self.segments.push_back(Segment::new(number, file, bytes));
         }
-        self.cleanup.spares = spare;
         self.detached = numbers;
         Ok(())
     }
