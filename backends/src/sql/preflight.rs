@@ -59,9 +59,12 @@ fn in_definition(name: &str, sql: &str) -> Vec<String> {
     for function in policy::FORBIDDEN_FUNCTIONS.iter().filter(|name| sql.contains(&format!("{name}("))) {
         warnings.push(format!("a command that reaches {function}() fails; supply the value in the command"));
     }
-    if policy::uses_local_time(&sql) {
+    // The word may also be data, such as the default of a column that names a time zone.
+    let has_date =
+        ["date(", "time(", "julianday(", "unixepoch("].iter().any(|function| sql.contains(function));
+    if has_date && sql.contains(",'localtime'") {
         warnings.push(LOCAL_TIME.into());
-    } else if sql.contains("'utc'") || sql.contains(",\"localtime\")") {
+    } else if has_date && (sql.contains("'utc'") || sql.contains("localtime")) {
         warnings.push("it depends on the time zone; run all nodes with TZ=UTC".into());
     }
     warnings

@@ -142,6 +142,10 @@ fn local_time_in_a_schema_prevents_an_import_and_fails_a_migration() {
         assert!(!path.exists() && fs::read(&source).unwrap() == before);
         assert!(Replica::new(TABLE).migrate(2, definition).contains("'localtime' differs"));
     }
+    let directory = tempfile::tempdir().unwrap();
+    let harmless = directory.path().join("db");
+    sqlite(&harmless, "CREATE TABLE settings (localtime, zone DEFAULT 'localtime')");
+    assert_eq!(sql::check::<Shell>(&harmless).unwrap(), [""; 0]);
 }
 
 #[test]
