@@ -159,6 +159,7 @@ fn no_cluster_is_bootstrapped_around_data_that_is_too_deep() {
     let mut cluster = started(1, &[]);
     set(&cluster, 1, "paid");
     cluster.terminate(1);
+    cluster.flags = vec!["--cluster".into(), cluster.members()];
     let directory = cluster.data_dir(1);
     let aside = directory.with_extension("aside");
     let nested = directory.join("var/lib/kvstore");
@@ -168,8 +169,13 @@ fn no_cluster_is_bootstrapped_around_data_that_is_too_deep() {
     assert!(!cluster.ends_well(1) && cluster.log(1).contains("var/lib/kvstore holds the data of a node"));
     assert_eq!(fs::read_dir(&directory).unwrap().count(), 1, "nothing is created");
 
-    // What is not ours, or cannot be moved, is harmless.
     fs::rename(&nested, directory.join(".snapshot")).unwrap();
+    std::os::unix::fs::symlink(".snapshot", directory.join("link")).unwrap();
+    cluster.start_node(1);
+    assert!(!cluster.ends_well(1) && cluster.log(1).contains("link holds the data of a node"));
+
+    // What is not ours, or is hidden, is harmless.
+    fs::remove_file(directory.join("link")).unwrap();
     fs::create_dir(directory.join("lost+found")).unwrap();
     fs::write(directory.join("var/kvstore.json"), "{}").unwrap();
     cluster.start_node(1);

@@ -71,7 +71,7 @@ fn an_operator_skips_a_command_that_aborts_every_node() {
     assert_eq!(kvstore(&cluster, &["skip", "1"]).0, Some(3));
     // A node disconnects its clients once, when it has had no leader for three seconds.
     let file = cluster.directory.path().join("paused").display().to_string();
-    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
+    let endpoint = format!("redis://:secret@{HOST}:{}", cluster.resp[0]);
     let (code, saved) = eventually("an uninterrupted backup", || {
         let result = kvstore(&cluster, &["backup", "save", &file, "--rescue", &endpoint]);
         if result.1.contains("was interrupted") { Err(result) } else { Ok(result) }

@@ -133,7 +133,7 @@ mod directories {
         let below = file.path().join("data").display().to_string();
         Flags::new()
             .with("--data-dir", &below)
-            .refused(1, &["creating the data directory", &below, "--data-dir"]);
+            .refused(1, &["cannot write to the data directory", &below, "--data-dir"]);
     }
 
     /// Shuts the node down gracefully and returns its data directory.

@@ -22,8 +22,8 @@ pub fn rescue_caveat(replica: &Group) -> Option<String> {
 /// What an operator can do if no replica that serves has provided a backup.
 pub fn rescue_advice(program: &str) -> String {
     format!(
-        "to take the state of a node that runs but does not serve, add --rescue ENDPOINT to '{program} backup save'; if a \
-         majority is permanently lost, run: {program} backup save FILE --data-dir DIR"
+        "for a node that is paused, withholds its state or has lost its files, add --rescue ENDPOINT to '{program} backup save'; \
+         if a majority is permanently lost, stop the others and run: {program} backup save FILE --data-dir DIR"
     )
 }
 

@@ -249,6 +249,10 @@ fn check_not_nested(Setup { program, config, .. }: &Setup) -> Result<()> {
                 folder.display()
             )));
         }
+        // A link may lead to a folder that has nothing to do with this node.
+        if folder != *root && folder.is_symlink() {
+            continue;
+        }
         for entry in fs::read_dir(folder).into_iter().flatten().flatten().take(budget) {
             budget -= 1;
             // A hidden folder may show the snapshots of the file system, which cannot be moved.
@@ -256,7 +260,7 @@ fn check_not_nested(Setup { program, config, .. }: &Setup) -> Result<()> {
             let is_skipped = name == KEPT
                 || name == directory::LOST_AND_FOUND
                 || name.as_encoded_bytes().starts_with(b".");
-            if !is_skipped && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            if !is_skipped && entry.path().is_dir() {
                 folders.push_back(entry.path());
             }
         }

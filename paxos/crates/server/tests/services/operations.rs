@@ -251,8 +251,8 @@ fn a_service_in_memory_is_restarted_backed_up_and_restored() {
     cluster.admin("backup save running");
     cluster.stop(2);
     cluster.ok("backup save stopped --data-dir 2");
-    for backup in ["running", "stopped"] {
-        cluster.expect(&format!("backup verify {backup}"), 0, "is valid");
+    for (backup, verdict) in [("running", "is valid"), ("stopped", "was rescued")] {
+        cluster.expect(&format!("backup verify {backup}"), 0, verdict);
         cluster.bootstrap(&format!("--restore {backup}"));
         assert!(cluster.get(3, "/printer").contains(r#""owner":"a""#));
         assert_eq!(send(&cluster, "PUT", "/scanner/b"), "Conflict\n 409");
