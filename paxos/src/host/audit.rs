@@ -22,12 +22,16 @@ mod vote;
 use std::{boxed::Box, collections::VecDeque, string::String, time::Duration, vec::Vec};
 
 pub(crate) use self::record::DigestRecord;
-pub(super) use self::{record::Replay, relation::Depth, vote::Vote};
+pub(super) use self::{
+    record::Replay,
+    relation::Depth,
+    vote::{Review, Vote},
+};
 use self::{
     relation::{Coverage, Relation, is_same_release},
     rounds::{MAX_ROUNDS, Rounds, Verdict},
     seekers::Seekers,
-    vote::{History, Tally, WAIT_FACTOR},
+    vote::{History, MIN_WAIT, Tally, WAIT_FACTOR},
 };
 use super::{
     condition::Condition,
@@ -43,8 +47,8 @@ use crate::{
     planted::{self, Bug},
     recovery::listing::Listing,
     state_machine::{Digests, interpreter::Interpreter},
-    types::{Identity, NodeId, Slot, StorageId, Time},
-    wire::audit::{AuditMessage, Extension, Inquiry, Listed, Report, Round, Status},
+    types::{Identity, Member, NodeId, Slot, StorageId, Time},
+    wire::audit::{AuditMessage, Extension, Inquiry, Listed, Report, Round, Status, Succession},
 };
 
 /// A replica that lags by more slots than this does not request a comparison yet, because it might catch up
@@ -99,6 +103,7 @@ pub(super) enum Finding {
 pub(super) struct Ruling {
     pub(super) round: Round,
     pub(super) vote: Vote,
+    pub(super) review: Review,
     /// The depth that it takes to see the differences to other voters, if there are any.
     pub(super) difference: Option<Depth>,
     /// The depth of the best comparison with another voter that is equal.
@@ -432,7 +437,7 @@ impl Audit {
             Ok(None) | Err(_) => Some(Duration::ZERO),
         };
         if let Some(cost) = cost.filter(|_| !is_withheld && !cx.machine.is_on_standby()) {
-            self.silent_at.get_or_insert(cx.now.plus(MIN_SILENCE).plus(cost.saturating_mul(WAIT_FACTOR)));
+            self.silent_at.get_or_insert(cx.now.plus(silence(cx, cost)));
         }
         match report {
             Ok(Some((report, _))) if cx.machine.is_on_standby() => {
@@ -445,6 +450,7 @@ impl Audit {
             _ if is_withheld => {}
             Ok(Some((report, digests))) => {
                 let report = self.rounds.history.sign(round, report).or_status(status(&cx.group.health));
+                let report = report.with_succession(cx.group.succession);
                 cx.group.metrics.digests.increment();
                 self.own = Some(digests);
                 self.wake_at = digests.epoch.map(|_| cx.now.plus(HEALTH_INTERVAL));
@@ -490,8 +496,15 @@ impl Audit {
             (true, true) => Coverage::Scan,
             (true, false) => Coverage::IncompleteDigest,
         };
-        let Verdict { comparison, vote, difference, best_match, has_same_release, do_releases_differ } =
-            self.rounds.evaluate(cx.now, (round, coverage), members, |peer| cx.replica.is_up(peer))?;
+        let Verdict {
+            comparison,
+            vote,
+            review,
+            difference,
+            best_match,
+            has_same_release,
+            do_releases_differ,
+        } = self.rounds.evaluate(cx.now, (round, coverage), members, |peer| cx.replica.is_up(peer))?;
         self.silent_at = self.silent_at.filter(|_| difference.is_none());
         let is_newest = self.compared <= round.slot;
         if is_newest {
@@ -506,7 +519,7 @@ impl Audit {
         let is_against = matches!(vote, Vote::Outvoted(_) | Vote::Refuted(_));
         let is_stable = self.rounds.reports(round)?.get(&cx.group.identity.node)?.1.is_stable();
         let declines_repair = own.declines_repair;
-        let ruling = Ruling { round, vote, difference, best_match, is_stable, declines_repair };
+        let ruling = Ruling { round, vote, review, difference, best_match, is_stable, declines_repair };
         // A later round of digests has already decided anything else.
         (is_newest || round.is_full() || is_against).then_some(Finding::Round(ruling))
     }
@@ -546,6 +559,20 @@ impl Audit {
             cx.io.send_audit(&[leader], request);
         }
     }
+}
+
+/// How long a replica that awaits a comparison gives its peers to answer a report of this cost.
+fn silence<I: Io>(cx: &Context<'_, I>, cost: Duration) -> Duration {
+    let is_awaited =
+        |it: &Member| it.node != cx.group.identity.node && !it.is_witness() && cx.replica.is_up(it.node);
+    let least = match cx.group.succession {
+        Some(Succession::Waiting(_)) if !cx.group.membership.voting().any(is_awaited) => {
+            return Duration::ZERO;
+        }
+        Some(Succession::Waiting(_)) => MIN_WAIT,
+        _ => MIN_SILENCE,
+    };
+    least.saturating_add(cost.saturating_mul(WAIT_FACTOR))
 }
 
 fn status(health: &Health) -> Status {

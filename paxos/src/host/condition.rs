@@ -19,7 +19,7 @@ pub enum Condition {
     /// Its state machine has stopped before a [poison](crate::Group::poison) command.
     Paused,
     /// Its state was rebuilt or repaired, and has not been compared with a peer's yet, so it does not become a voter. Or
-    /// another executable is replaying its log.
+    /// a new executable has yet to show that it continues the previous one's state.
     Unconfirmed,
     /// It votes, but its database has lost its checksums, so its rows must first be compared with a peer's.
     Unverified,

@@ -18,6 +18,7 @@ use crate::{
     metrics::GroupMetrics,
     state_machine::Provenance,
     types::{Ballot, GroupId, Identity, Membership, Time},
+    wire::audit::Succession,
 };
 
 /// The time budget of one cycle for answering reads.
@@ -91,6 +92,7 @@ pub(super) struct GroupView {
     pub(super) is_suspended: bool,
     /// The state may not be the one that the previous executable had. A snapshot would make that permanent.
     pub(super) doubts_replay: bool,
+    pub(super) succession: Option<Succession>,
 }
 
 impl GroupView {

@@ -182,6 +182,7 @@ impl<C> Host<C> {
             do_releases_differ: false,
             is_suspended: false,
             doubts_replay: false,
+            succession: None,
         };
         repair.show(now, &mut group);
         if !identity.storage.is_witness() {

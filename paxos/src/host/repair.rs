@@ -158,6 +158,7 @@ impl Repair {
         let condition = self.state.condition();
         group.is_suspended = self.state.pending().is_none() && !condition.serves();
         group.doubts_replay = self.state.trust.doubts_replay();
+        group.succession = self.state.trust.succession(group.succession);
         let health = &group.health;
         let text = |case: &Case| {
             format!("serves a damaged state, because no other voter has a healthy one: {}", case.finding.why)

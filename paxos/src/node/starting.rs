@@ -457,8 +457,10 @@ impl Node {
             self.log_damage(group, &damaged, &in_force);
         }
         let reached = if distrusted.is_some() { Slot::ZERO } else { machine.reaches() };
+        let stored = tail.last().map_or(chosen, |(slot, _)| *slot);
+        let is_in_memory = machine.persistent().is_none();
         let (guard, evidence, repair, digest) =
-            self.open_metadata(group, reached, tail.last().map_or(chosen, |(slot, _)| *slot)).await?;
+            self.open_metadata(group, reached, stored, is_in_memory).await?;
         let start = Start {
             group,
             identity: self.environment.identity,
@@ -510,6 +512,7 @@ impl Node {
         group: GroupId,
         reached: Slot,
         stored: Slot,
+        is_in_memory: bool,
     ) -> Result<(Guard, EvidenceStore, RepairRecord, DigestRecord), NodeError> {
         let store = self.environment.snapshots.clone();
         let node = self.environment.identity.node;
@@ -517,7 +520,8 @@ impl Node {
             let metadata = GroupMetadata::new(store.as_ref(), group);
             let guard =
                 Guard::open(metadata.clone(), Arc::new(Health::new(node, group)), reached, stored, boot_id());
-            let digest = DigestRecord::open(metadata.clone(), *super::executable::BUILD, reached);
+            let digest =
+                DigestRecord::open(metadata.clone(), *super::executable::BUILD, reached, is_in_memory);
             guard.map(|guard| {
                 (guard, EvidenceStore::open(metadata.clone()), RepairRecord::open(metadata), digest)
             })

@@ -83,6 +83,19 @@ pub(crate) struct Basis {
     /// `None` from release 0.2.6.
     #[serde(default)]
     status: Option<Status>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    succession: Option<Succession>,
+}
+
+/// Describes a replica that has taken over the state of another executable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Succession {
+    /// That executable has computed the state up to this slot. No client has seen the results since.
+    Waiting(Slot),
+    /// Like `Waiting`, after the first comparison.
+    Serving(Slot),
+    /// The replica has not reproduced the state that clients have seen at this slot.
+    Rewritten(Slot),
 }
 
 /// What earlier rounds have decided about the sender's state.
@@ -105,7 +118,13 @@ impl Report {
     /// A node of 0.2.5 may get a report before it is refused. It gives up its state for any majority of stable digests,
     /// so it must not see that this one is.
     pub(crate) const fn with_basis(self, has_agreed: bool, is_from_start: bool) -> Self {
-        let basis = Some(Basis { is_stable: self.is_stable(), has_agreed, is_from_start, status: None });
+        let basis = Some(Basis {
+            is_stable: self.is_stable(),
+            has_agreed,
+            is_from_start,
+            status: None,
+            succession: None,
+        });
         Self { is_stable: false, basis, ..self }
     }
 
@@ -115,6 +134,14 @@ impl Report {
             basis: self.basis.map(|basis| Basis { status: basis.status.or(Some(status)), ..basis }),
             ..self
         }
+    }
+
+    pub(crate) fn with_succession(self, succession: Option<Succession>) -> Self {
+        Self { basis: self.basis.map(|basis| Basis { succession, ..basis }), ..self }
+    }
+
+    pub(crate) fn succession(&self) -> Option<Succession> {
+        self.basis?.succession
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -37,6 +37,8 @@ pub(in crate::host) enum Replay {
     /// The machine has yet to reach the recorded slot.
     Unchecked,
     Differs(Slot),
+    /// The state is the previous executable's up to this slot. Only the peers can check the later results.
+    Inherited(Slot),
     /// It is equal, or nothing can show that it is not.
     Accepted,
 }
@@ -47,6 +49,8 @@ pub(crate) struct DigestRecord {
     /// While this is set, a job that will save it is pending.
     unsaved: Arc<Mutex<Option<Vec<u8>>>>,
     replay: Replay,
+    /// Whether another executable has left a state in memory. A database would keep results that prove to be wrong.
+    is_successor: bool,
     /// The earliest time for the next digest. `None` unless the group records digests.
     affordable_at: Option<Time>,
     /// When the machine got the first entry that no digest covers.
@@ -55,11 +59,23 @@ pub(crate) struct DigestRecord {
 
 impl DigestRecord {
     /// Reads the group's record, which may block. `reached` is the machine's slot, and `build` identifies this executable.
-    pub(crate) fn open(metadata: Arc<GroupMetadata>, build: u64, reached: Slot) -> Self {
+    pub(crate) fn open(metadata: Arc<GroupMetadata>, build: u64, reached: Slot, is_in_memory: bool) -> Self {
         let store = metadata.lock().store();
         let last = store.and_then(|store| RecordedDigest::load(&*store, metadata.group));
-        let replay = last.map_or(Replay::Accepted, |last| at_start(&last, build, reached));
-        Self { metadata, last, unsaved: Arc::default(), replay, affordable_at: None, outdated_at: None }
+        let is_successor = is_in_memory && last.is_some_and(|last| last.build != build);
+        let replay = match last.map_or(Replay::Accepted, |last| at_start(&last, build, reached)) {
+            Replay::Accepted if is_successor => Replay::Inherited(reached),
+            replay => replay,
+        };
+        Self {
+            metadata,
+            last,
+            unsaved: Arc::default(),
+            replay,
+            is_successor,
+            affordable_at: None,
+            outdated_at: None,
+        }
     }
 
     pub(in crate::host) const fn replay(&self) -> Replay {
@@ -89,7 +105,7 @@ impl DigestRecord {
     /// Returns the slot of the next digest, if one is due.
     #[inline]
     pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>) -> Option<Slot> {
-        // An operator has chosen this state, or a peer's has replaced it.
+        // A comparison or an operator has decided, or a peer's state has replaced this one.
         if self.replay != Replay::Accepted && !cx.group.doubts_replay {
             self.replay = Replay::Accepted;
             self.note_entry(cx.now);
@@ -118,8 +134,14 @@ impl DigestRecord {
         }
         if let Some(last) = self.last.filter(|_| self.unchecked_slot() == Some(slot)) {
             let differs = computed.is_some_and(|(digests, _)| !last.matches(&digests));
-            self.replay = if differs { Replay::Differs(slot) } else { Replay::Accepted };
-            self.save(cx, if differs { Some(last.contradicted()) } else { own });
+            let (replay, record) = match (differs, self.is_successor) {
+                (true, _) => (Replay::Differs(slot), Some(last.contradicted())),
+                // The record keeps the other executable, so that a restart waits for the peers too.
+                (false, true) => (Replay::Inherited(slot), Some(last)),
+                (false, false) => (Replay::Accepted, own),
+            };
+            self.replay = replay;
+            self.save(cx, record);
             return Some(self.replay);
         }
         if own.is_some() && self.affordable_at.is_some() && self.is_news(cx, slot) {

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, mem, time::Duration, vec::Vec};
 use super::{
     relation::{Coverage, Depth, Relation, is_same_release},
     scans::Scans,
-    vote::{History, Reports, Tally, Vote},
+    vote::{History, Reports, Review, Tally, Vote},
 };
 use crate::{
     host::status::DigestComparison,
@@ -31,6 +31,7 @@ const ROLLOUT_COST_FACTOR: u32 = 10;
 pub(super) struct Verdict {
     pub(super) comparison: DigestComparison,
     pub(super) vote: Vote,
+    pub(super) review: Review,
     pub(super) difference: Option<Depth>,
     pub(super) best_match: Option<Depth>,
     /// Whether a peer could compare a scan.
@@ -327,7 +328,8 @@ impl Rounds {
         };
         let relation = |report: &Report| Relation::of(&own, report);
         let is_decided = tally.is_decided();
-        let vote = tally.vote(is_up);
+        let vote = tally.vote(&is_up);
+        let review = tally.review(is_up);
         let difference = tally.difference();
         let best_match = tally.best_match();
         let is_agreement = tally.is_agreement();
@@ -363,7 +365,15 @@ impl Rounds {
             different,
             is_disputed: self.disputed.is_some(),
         };
-        Some(Verdict { comparison, vote, difference, best_match, has_same_release, do_releases_differ })
+        Some(Verdict {
+            comparison,
+            vote,
+            review,
+            difference,
+            best_match,
+            has_same_release,
+            do_releases_differ,
+        })
     }
 }
 

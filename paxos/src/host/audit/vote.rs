@@ -12,12 +12,12 @@ use super::relation::{Coverage, Depth, Relation, is_same_release};
 use crate::{
     planted::{self, Bug},
     support::SmallMap,
-    types::{Member, Membership, NodeId, Role, StorageId},
-    wire::audit::{Basis, Report, Round, Status},
+    types::{Member, Membership, NodeId, Role, Slot, StorageId},
+    wire::audit::{Basis, Report, Round, Status, Succession},
 };
 
 /// A voter that is up gets this long to decide a difference. If it has missed the round, it needs another one.
-const MIN_WAIT: Duration = Duration::from_secs(5);
+pub(super) const MIN_WAIT: Duration = Duration::from_secs(5);
 /// It also gets this multiple of the round's cost, which covers the pause between two scans, and the second one.
 pub(super) const WAIT_FACTOR: u32 = 12;
 
@@ -38,6 +38,28 @@ pub(in crate::host) enum Vote {
     Outvoted(&'static str),
     /// An independent quorum with this release has the state of these nodes.
     Refuted(Vec<NodeId>),
+}
+
+/// What a round says about the results of a new executable. All replicas may have got the same wrong ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::host) enum Review {
+    /// A voter that is up has yet to report.
+    Open,
+    Passed,
+    /// A peer with this state has found that clients have seen another at this slot.
+    Rewritten(Slot),
+    /// These peers differ, and have the previous executable's results of slots that this replica has executed itself.
+    Superseded(Vec<NodeId>),
+}
+
+/// Whether the state of `one` takes precedence, because more of it is from the previous executable.
+fn supersedes(one: &Report, other: &Report) -> bool {
+    let (Some(Succession::Waiting(upto) | Succession::Serving(upto)), Some(Succession::Waiting(less))) =
+        (one.succession(), other.succession())
+    else {
+        return false;
+    };
+    less < upto && is_same_release(one, other) && one.status() == Status::Undisputed
 }
 
 /// What has happened to a state since it was loaded. It is never stored: a restart may change the release.
@@ -127,8 +149,31 @@ impl Tally<'_> {
     /// An outvoted state answers no clients, so it stops no other one while a voter of the majority is down.
     fn rivals(&self) -> impl Iterator<Item = &Report> {
         self.peers().filter(|report| {
-            Relation::of(self.own, report).is_difference() && report.status() != Status::Outvoted
+            Relation::of(self.own, report).is_difference()
+                && report.status() != Status::Outvoted
+                && !supersedes(self.own, report)
         })
+    }
+
+    pub(super) fn review(&self, is_up: impl Fn(NodeId) -> bool) -> Review {
+        let Some(Succession::Waiting(inherited)) = self.own.succession() else { return Review::Passed };
+        let is_equal = |report: &Report| Relation::of(self.own, report) == Relation::Equal;
+        let rewritten = self.peers().filter(|it| is_equal(it)).find_map(|it| match it.succession()? {
+            Succession::Rewritten(slot) if slot > inherited => Some(slot),
+            _ => None,
+        });
+        if let Some(slot) = rewritten {
+            return Review::Rewritten(slot);
+        }
+        let is_donor = |voter: &&Member| {
+            self.report_of(voter).is_some_and(|it| !is_equal(it) && supersedes(it, self.own))
+        };
+        let donors: Vec<_> = self.voters().filter(is_donor).map(|voter| voter.node).collect();
+        if !donors.is_empty() {
+            return Review::Superseded(donors);
+        }
+        let is_awaited = |voter: &Member| !self.reports.contains_key(&voter.node) && is_up(voter.node);
+        if self.voters().any(is_awaited) { Review::Open } else { Review::Passed }
     }
 
     /// The reports of the other voters that have this state, and are not outvoted.
@@ -145,6 +190,9 @@ impl Tally<'_> {
 
     /// How well `report` agrees with this state. Another release may be equal to a rival too, and then decides nothing.
     fn support(&self, report: &Report) -> Option<Depth> {
+        if let Some(Succession::Rewritten(_)) = report.succession() {
+            return None;
+        }
         let depth = Depth::of_match(self.own, report, self.coverage);
         let is_equal = |one: &Report| Relation::of(one, report) == Relation::Equal;
         (is_equal(self.own) && (depth == Depth::Exact || !self.rivals().any(is_equal))).then_some(depth)
@@ -225,7 +273,8 @@ mod tests {
     /// Parses reports such as `a1 b1+ b2^`, for nodes 1, 2 and so on: the state, the release, and `+` after an
     /// agreement, `^` from the start, `!` with a digest that is not stable, `~` with another
     /// strict digest, `o` if it was outvoted, `d` if it is disputed, or `x` from a disk that is not admitted. `-` is a
-    /// silent voter, `.` one that is down, and `w` a witness. A node after `|` is a learner.
+    /// silent voter, `.` one that is down, and `w` a witness. A node after `|` is a learner. A final `W`, `S` or `R` with
+    /// a digit is the [`Succession`].
     fn with_tally<T>(own: u64, nodes: &str, look: impl Fn(Tally<'_>) -> T) -> T {
         let parse = |text: &str| {
             let [state, release, ..] = *text.as_bytes() else { return None };
@@ -240,7 +289,13 @@ mod tests {
                 _ => Status::Undisputed,
             };
             let signed = plain.with_basis(text.contains('+'), text.contains('^')).or_status(status);
-            Some((StorageId(1 + u64::from(text.contains('x'))), signed))
+            let succession = match *text.as_bytes() {
+                [.., b'W', slot] => Some(Succession::Waiting(Slot((slot - b'0').into()))),
+                [.., b'S', slot] => Some(Succession::Serving(Slot((slot - b'0').into()))),
+                [.., b'R', slot] => Some(Succession::Rewritten(Slot((slot - b'0').into()))),
+                _ => None,
+            };
+            Some((StorageId(1 + u64::from(text.contains('x'))), signed.with_succession(succession)))
         };
         let voters = nodes.split('|').next().unwrap().split_whitespace().count() as u64;
         let nodes = (1..).map(NodeId).zip(nodes.split([' ', '|']).filter(|text| !text.is_empty()));
@@ -295,9 +350,35 @@ mod tests {
             ("a1+ b1+ c1+ | b1+", "Disputed", "a learner decides nothing"),
             ("a1+ . . | b1+", "Open", "a learner stops no voter"),
             ("a1+ b1x w", "Open", "nor does a disk that is not admitted"),
+            ("a2o a2oR5 a2oR5", "Open", "rewritten states confirm nothing"),
+            ("a2W5 b2W4 b2W4", "Open", "the others have executed slot 5 with the new release"),
+            ("a2W5 b2S4 b2S4", "Outvoted", "clients have seen their results"),
         ] {
             let vote = vote(1, nodes);
             assert!(format!("{vote:?}").starts_with(expected), "{situation}: {vote:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_executable_serves_unless_a_peer_knows_that_its_results_are_not_the_previous_ones() {
+        for (nodes, expected, situation) in [
+            ("a2W5 a1 a1", "Passed", "the first node of a rollout"),
+            ("a2W5 a2W4 -", "Open", "the third voter may know better"),
+            ("a2W5 a2W4 .", "Passed", "it is down"),
+            ("a2W3 a2W3 a2oR5", "Rewritten(Slot(5))", "two nodes have no digest of slot 5"),
+            ("a2W5 a2S6 a2oR5", "Passed", "the previous executable has computed slot 5 here"),
+            ("a2W3 b2oR5 b2oR5", "Passed", "only the others are wrong"),
+            ("a2W4 a2W4 b2W5", "Superseded([NodeId(3)])", "node 3 has stopped later"),
+            ("a2W4 b2S5 b2dS6", "Superseded([NodeId(2)])", "a disputed state is no donor"),
+            ("a2W4 b1S5 b1S5", "Passed", "a vote decides between different releases"),
+            ("a2S4 b2S5 b2S5", "Passed", "clients have seen this state"),
+        ] {
+            let is_up = |node: NodeId| nodes.split(' ').nth(node.0 as usize - 1) != Some(".");
+            assert_eq!(
+                format!("{:?}", with_tally(1, nodes, |tally| tally.review(is_up))),
+                expected,
+                "{situation}"
+            );
         }
     }
 
@@ -358,7 +439,7 @@ mod tests {
     fn an_agreement_of_digests_makes_no_scan_independent() {
         let mut history = History::default();
         history.note_agreement(false);
-        let round = Round { slot: crate::Slot(1), nonce: 0 };
+        let round = Round { slot: Slot(1), nonce: 0 };
         let has_agreed =
             |round| with_tally(1, "a1", |tally| history.sign(round, *tally.own).basis.unwrap().has_agreed);
         assert_eq!([round, round.full()].map(has_agreed), [true, false]);

@@ -149,6 +149,7 @@ impl Saved {
             // The database itself remembers that it is unverified, and each start checks its own replay.
             Trust::Confirmed
             | Trust::Replaying
+            | Trust::Inherited(_)
             | Trust::Rewritten(_)
             | Trust::Unverified
             | Trust::Challenged { .. }

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     core::Restraint,
     host::{
-        audit::{Ruling, Vote},
+        audit::{Review, Ruling, Vote},
         condition::Condition,
     },
     planted::{self, Bug},
@@ -25,6 +25,8 @@ const MAX_REPAIRS: usize = 3;
 const PERIOD: Duration = Duration::from_hours(1);
 const BEHIND: &str = "it fell behind the log while it was disputed";
 const REPLAYED: &str = "its replay of the log has not reproduced the state of the voters";
+const SUPERSEDED: &str =
+    "this executable has got other results than the previous one had on a node that stopped later";
 
 #[derive(Clone, Debug)]
 pub(super) struct State {
@@ -186,6 +188,10 @@ impl State {
             return vec![];
         }
         self.note(&Evidence::Round(ruling.clone()), situation);
+        if let (Trust::Inherited(_), Review::Superseded(donors)) = (&self.trust, ruling.review) {
+            self.condemn(SUPERSEDED.into(), donors, Ground::Difference, situation);
+            return vec![];
+        }
         let (Trust::Outvoted { why, .. }, Vote::Refuted(donors)) = (&self.trust, ruling.vote) else {
             return vec![];
         };
@@ -492,9 +498,11 @@ impl State {
                 "this replica answers no clients until an operator chooses a state with 'member adopt'".into()
             }
             Trust::Abandoned => withheld("it has left its group in a dispute", "Its files may be deleted"),
-            Trust::Confirmed | Trust::Unconfirmed | Trust::Replaying | Trust::Challenged { .. } => {
-                String::new()
-            }
+            Trust::Confirmed
+            | Trust::Unconfirmed
+            | Trust::Replaying
+            | Trust::Inherited(_)
+            | Trust::Challenged { .. } => String::new(),
         }
     }
 

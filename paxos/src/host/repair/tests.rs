@@ -8,7 +8,7 @@ use super::{
     trust::{Evidence, Trust},
 };
 use crate::{
-    host::audit::{Depth, Replay, Ruling, Vote},
+    host::audit::{Depth, Replay, Review, Ruling, Vote},
     types::{NodeId, Slot, Time},
     wire::audit::Round,
 };
@@ -26,6 +26,7 @@ fn ruling(vote: Vote) -> Ruling {
         difference: differs.then_some(Depth::Digest),
         best_match: if let Vote::Confirmed(depth) = vote { Some(depth) } else { None },
         vote,
+        review: Review::Passed,
         is_stable: false,
         declines_repair: false,
     }
@@ -47,6 +48,13 @@ fn evidence(name: &str) -> Evidence {
         "silence" => Evidence::Silence,
         "replay" => Evidence::NewDisk,
         "other-executable" => Evidence::Replayed(Replay::Unchecked),
+        "inherited" => Evidence::Replayed(Replay::Inherited(Slot(5))),
+        "one-is-missing" => {
+            Evidence::Round(Ruling { review: Review::Open, ..ruling(Vote::Confirmed(Depth::Exact)) })
+        }
+        "equals-rewritten" => {
+            Evidence::Round(Ruling { review: Review::Rewritten(Slot(9)), ..ruling(Vote::Open) })
+        }
         "reproduced" => Evidence::Replayed(Replay::Accepted),
         "rewritten" => Evidence::Replayed(Replay::Differs(Slot(9))),
         "checksums-lost" => Evidence::ChecksumsLost,
@@ -109,6 +117,14 @@ fn a_state_serves_until_a_difference_is_known_and_again_once_it_is_confirmed_or_
         ("other-executable reproduced", "Serving"),
         ("other-executable caught-up", "Serving"),
         ("other-executable rewritten majority one-peer alone no-reports last-copy requested", "Withheld"),
+        ("other-executable inherited one-is-missing pending caught-up", "Unconfirmed"),
+        ("inherited majority", "Serving"),
+        ("inherited one-is-missing no-reports", "Serving"),
+        ("inherited alone", "Serving"),
+        ("inherited declined", "Serving"),
+        ("inherited outvoted", "Withheld"),
+        ("inherited equals-rewritten majority", "Withheld"),
+        ("inherited majority equals-rewritten", "Serving"),
         ("rewritten kept", "Serving"),
         ("rewritten adopted", "Unconfirmed"),
         ("outvoted other-executable rewritten majority", "Serving"),

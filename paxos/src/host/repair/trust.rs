@@ -8,11 +8,12 @@ use std::{format, string::String};
 use crate::{
     core::Restraint,
     host::{
-        audit::{Depth, Replay, Ruling, Vote},
+        audit::{Depth, Replay, Review, Ruling, Vote},
         condition::Condition,
     },
     planted::{self, Bug},
     types::{Slot, Time},
+    wire::audit::Succession,
 };
 
 /// `needs` is the depth of the comparison that can confirm the state again.
@@ -24,7 +25,9 @@ pub(super) enum Trust {
     Unconfirmed,
     /// Another executable is replaying the log, and has yet to reach the slot of the recorded digest.
     Replaying,
-    /// That replay has reached another state at this slot. No majority confirms it, because all replicas may have done the same.
+    /// Another executable has computed it up to this slot, and the results since have yet to be compared.
+    Inherited(Slot),
+    /// A replay has reached another state at this slot. No majority confirms it, because all replicas may have done the same.
     Rewritten(Slot),
     /// The checksums of its database were computed again, and may cover damage.
     Unverified,
@@ -76,9 +79,16 @@ impl Trust {
             (Self::Confirmed | Self::Replaying, Evidence::Replayed(replay)) => match replay {
                 Replay::Unchecked => Self::Replaying,
                 Replay::Differs(slot) => Self::Rewritten(*slot),
+                Replay::Inherited(slot) => Self::Inherited(*slot),
                 Replay::Accepted => Self::Confirmed,
             },
-            (this, Evidence::Round(_) | Evidence::NothingToCompare) if this.doubts_replay() => this,
+            (
+                this @ (Self::Replaying | Self::Rewritten(_)),
+                Evidence::Round(_) | Evidence::NothingToCompare,
+            )
+            | (this @ Self::Inherited(_), Evidence::Restored { is_adopted: false })
+            | (this @ Self::Chosen { .. }, Evidence::Kept) => this,
+            (this @ Self::Inherited(_), Evidence::Round(ruling)) => this.after_first_round(ruling, now),
             (this, Evidence::Round(ruling)) => this.after_round(ruling, now),
             (Self::Challenged { until: Some(until), .. }, Evidence::Silence) if until <= now => {
                 Self::Disputed { needs }
@@ -93,7 +103,6 @@ impl Trust {
             (_, Evidence::ChecksumsLost) => Self::Disputed { needs: needs.max(Depth::Whole) },
             (Self::Outvoted { .. }, Evidence::LastCopy) => Self::Disputed { needs },
             (Self::Outvoted { .. }, Evidence::Kept) => Self::Chosen { needs, is_outvoted: true },
-            (this @ Self::Chosen { .. }, Evidence::Kept) => this,
             (_, Evidence::Kept) | (Self::Unverified | Self::Disputed { .. }, Evidence::Requested) => {
                 Self::Chosen { needs, is_outvoted: false }
             }
@@ -102,8 +111,18 @@ impl Trust {
                 Self::Unconfirmed
             }
             (_, Evidence::Restored { .. } | Evidence::NothingToCompare)
-            | (Self::Unconfirmed, Evidence::NoPeerReports) => Self::Confirmed,
+            | (Self::Unconfirmed | Self::Inherited(_), Evidence::NoPeerReports) => Self::Confirmed,
             (this, _) => this,
+        }
+    }
+
+    fn after_first_round(self, ruling: &Ruling, now: Time) -> Self {
+        match (&ruling.review, &ruling.vote) {
+            (Review::Rewritten(slot), _) => Self::Rewritten(*slot),
+            (Review::Passed, Vote::Open | Vote::Confirmed(_)) => Self::Confirmed,
+            _ if ruling.declines_repair => Self::Confirmed.after_round(ruling, now),
+            (Review::Superseded(_), _) | (_, Vote::Open | Vote::Confirmed(_) | Vote::Pending(_)) => self,
+            _ => self.after_round(ruling, now),
         }
     }
 
@@ -147,7 +166,9 @@ impl Trust {
 
     pub(super) const fn needs(&self) -> Depth {
         match self {
-            Self::Confirmed | Self::Replaying | Self::Rewritten(_) | Self::Abandoned => Depth::Digest,
+            Self::Confirmed | Self::Replaying | Self::Inherited(_) | Self::Rewritten(_) | Self::Abandoned => {
+                Depth::Digest
+            }
             Self::Unconfirmed | Self::Unverified => Depth::Whole,
             Self::Challenged { needs, .. }
             | Self::Disputed { needs }
@@ -174,12 +195,29 @@ impl Trust {
     pub(super) const fn has_differed(&self) -> bool {
         !matches!(
             self,
-            Self::Confirmed | Self::Unconfirmed | Self::Replaying | Self::Unverified | Self::Abandoned
+            Self::Confirmed
+                | Self::Unconfirmed
+                | Self::Replaying
+                | Self::Inherited(_)
+                | Self::Unverified
+                | Self::Abandoned
         )
     }
 
     pub(super) const fn doubts_replay(&self) -> bool {
-        matches!(self, Self::Replaying | Self::Rewritten(_))
+        matches!(self, Self::Replaying | Self::Inherited(_) | Self::Rewritten(_))
+    }
+
+    /// What the peers are told, if they were told `before` so far.
+    pub(super) const fn succession(&self, before: Option<Succession>) -> Option<Succession> {
+        match (self, before) {
+            (Self::Inherited(slot), _) => Some(Succession::Waiting(*slot)),
+            (Self::Rewritten(slot), _) => Some(Succession::Rewritten(*slot)),
+            (Self::Confirmed, Some(Succession::Waiting(slot) | Succession::Serving(slot))) => {
+                Some(Succession::Serving(slot))
+            }
+            _ => None,
+        }
     }
 
     /// Whether it refuses clients for a reason other than being new.
@@ -196,7 +234,7 @@ impl Trust {
             Self::Confirmed | Self::Challenged { .. } | Self::Chosen { is_outvoted: false, .. } => {
                 Condition::Serving
             }
-            Self::Unconfirmed | Self::Replaying => Condition::Unconfirmed,
+            Self::Unconfirmed | Self::Replaying | Self::Inherited(_) => Condition::Unconfirmed,
             Self::Unverified => Condition::Unverified,
             Self::Disputed { .. } | Self::Chosen { is_outvoted: true, .. } => Condition::Disputed,
             Self::Rewritten(_) | Self::Outvoted { .. } | Self::Abandoned => Condition::Withheld,
@@ -210,6 +248,7 @@ impl Trust {
             Self::Confirmed | Self::Challenged { until: None, .. } | Self::Chosen { .. } => Restraint::None,
             Self::Unconfirmed => Restraint::NoPromotion,
             Self::Replaying
+            | Self::Inherited(_)
             | Self::Rewritten(_)
             | Self::Unverified
             | Self::Challenged { .. }

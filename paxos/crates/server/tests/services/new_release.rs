@@ -34,9 +34,11 @@ impl Service {
         Some(service)
     }
 
+    /// Kills the nodes first, if they run.
     fn start(&mut self, program: usize, release: &'static str) {
         self.cluster.program = self.programs[program].clone();
         self.cluster.release = release;
+        self.nodes.iter().for_each(|node| self.cluster.kill(*node));
         self.nodes.iter().for_each(|node| self.cluster.start(*node, &self.flags));
     }
 
@@ -162,6 +164,39 @@ fn one_rewritten_replica_stops_no_other_and_takes_their_state() {
     service.cluster.admin("member adopt 1");
     service.nodes = vec![1, 2, 3];
     service.expect_total(500);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_was_down_does_not_serve_the_history_that_its_peers_have_refused() {
+    let Some(mut service) = Service::new("memory", 3, "") else { return };
+    service.add(1);
+    service.cluster.stop(3);
+    service.nodes = vec![1, 2];
+    service.add(500);
+    service.nodes = vec![3, 2, 1];
+    service.start(1, "memory strict");
+    service.expect_refusal();
+    service.stop();
+    service.start(0, "memory");
+    service.expect_total(501);
+}
+
+#[test]
+#[ignore = "slow"]
+fn nodes_that_have_stopped_at_different_slots_continue_from_the_latest_state() {
+    let Some(mut service) = Service::new("memory", 5, "") else { return };
+    service.add(1);
+    for last in [5, 4] {
+        service.cluster.stop(last);
+        service.nodes.pop();
+        service.add(500);
+    }
+    service.stop();
+    // Two of these three would execute old commands again.
+    service.nodes = vec![5, 4, 1];
+    service.start(1, "memory strict");
+    service.expect_total(1_001);
 }
 
 #[test]

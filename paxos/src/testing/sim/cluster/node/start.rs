@@ -80,7 +80,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         is_strict: false,
         build: 0,
     };
-    let digest = DigestRecord::open(metadata.clone(), settings.build, reached);
+    let digest = DigestRecord::open(metadata.clone(), settings.build, reached, !cx.hardware.has_databases());
     let setup = Setup {
         settings,
         start,
