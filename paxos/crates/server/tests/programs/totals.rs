@@ -113,8 +113,8 @@ impl SqlService for InSqlite {
     type Answer = i64;
 
     const FEED_BYTES: usize = Total::FEED_BYTES;
-    const MIGRATIONS: &[&str] =
-        &["BEGIN; CREATE TABLE total (sum, due); INSERT INTO total VALUES (0, NULL); COMMIT"];
+    const MIGRATIONS: &[&str] = &["BEGIN; CREATE TABLE IF NOT EXISTS total (sum, due);
+        INSERT INTO total SELECT 0, NULL WHERE NOT EXISTS (SELECT * FROM total); COMMIT"];
 
     async fn apply(tx: &mut sql::Transaction, command: Command) -> sql::Outcome<Self> {
         let mut total = read(&mut *tx).await?;

@@ -6,7 +6,7 @@ use paxos_testkit::{
     http,
 };
 
-use crate::processes::Cluster;
+use crate::{operations::sqlite, processes::Cluster};
 
 fn search(origin: Origin) {
     let mut ledger = Cluster::new("ledger");
@@ -138,4 +138,7 @@ fn a_kill_during_an_import_is_harmless() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "1").unwrap();
     kill_first_starts(&kinds("kv"), FirstStart::Import(file.path()), "wal");
+    let database = tempfile::NamedTempFile::new().unwrap();
+    sqlite(database.path(), "CREATE TABLE total (sum, due); INSERT INTO total VALUES (1, NULL)");
+    kill_first_starts(&kinds("sqlite"), FirstStart::Import(database.path()), "wal");
 }

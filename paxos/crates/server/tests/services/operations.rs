@@ -13,7 +13,7 @@ const SHOP: &str =
 const JSON: &str = "Content-Type: application/json";
 
 #[tokio::main(flavor = "current_thread")]
-async fn sqlite(file: &Path, script: &'static str) -> Vec<i64> {
+pub(crate) async fn sqlite(file: &Path, script: &'static str) -> Vec<i64> {
     let mut db = SqliteConnectOptions::new().filename(file).create_if_missing(true).connect().await.unwrap();
     let rows = sqlx::query_scalar(script).fetch_all(&mut db).await.unwrap();
     db.close().await.unwrap();
