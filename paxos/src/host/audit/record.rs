@@ -30,6 +30,8 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// The pause as a multiple of a digest's cost. It is twice that of the comparisons, whose digests are recorded too,
 /// so a slow digest is computed only for those.
 const COST_FACTOR: u32 = 2 * super::rounds::COST_FACTOR;
+/// That pause ends early once no entry has arrived for this multiple of the cost.
+const QUIET_FACTOR: u32 = 20;
 
 /// What is known about the state that the log gives, compared with the recorded one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +55,10 @@ pub(crate) struct DigestRecord {
     is_successor: bool,
     /// The earliest time for the next digest. `None` unless the group records digests.
     affordable_at: Option<Time>,
-    /// When the machine got the first entry that no digest covers.
-    outdated_at: Option<Time>,
+    /// When the machine got the first and the last entry that no digest covers.
+    outdated: Option<(Time, Time)>,
+    /// The duration of the last digest.
+    cost: Duration,
 }
 
 impl DigestRecord {
@@ -74,7 +78,8 @@ impl DigestRecord {
             replay,
             is_successor,
             affordable_at: None,
-            outdated_at: None,
+            outdated: None,
+            cost: Duration::ZERO,
         }
     }
 
@@ -95,11 +100,11 @@ impl DigestRecord {
 
     #[inline]
     pub(super) fn note_entry(&mut self, now: Time) {
-        self.outdated_at.get_or_insert(now);
+        self.outdated.get_or_insert((now, now)).1 = now;
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        Some(self.affordable_at?.max(self.outdated_at?.plus(DELAY)))
+        Some(due(self.affordable_at?, self.outdated?, self.cost))
     }
 
     /// Returns the slot of the next digest, if one is due.
@@ -112,7 +117,7 @@ impl DigestRecord {
             self.save(cx, None);
         }
         self.deadline().filter(|at| *at <= cx.now)?;
-        self.outdated_at = None;
+        self.outdated = None;
         let slot = Some(cx.machine.last_queued()).filter(|slot| self.is_news(cx, *slot))?;
         self.affordable_at = Some(cx.now.plus(MIN_PAUSE));
         Some(slot)
@@ -128,6 +133,7 @@ impl DigestRecord {
         let own = computed.map(|(digests, _)| RecordedDigest::new(cx.group.settings.build, slot, &digests));
         if let Some((at, (_, cost))) = self.affordable_at.as_mut().zip(computed) {
             *at = cx.now.plus(cost.saturating_mul(COST_FACTOR)).max(*at);
+            self.cost = cost;
         }
         if cx.machine.last_queued() > slot {
             self.note_entry(cx.now);
@@ -173,6 +179,12 @@ impl DigestRecord {
     }
 }
 
+/// When to compute a digest of this cost, for entries that have arrived from `first` to `last`.
+fn due(affordable_at: Time, (first, last): (Time, Time), cost: Duration) -> Time {
+    let quiet_at = last.plus(cost.saturating_mul(QUIET_FACTOR).max(MIN_PAUSE));
+    affordable_at.max(first.plus(DELAY)).min(quiet_at)
+}
+
 /// A machine that starts at the recorded slot or beyond it replays nothing that the digest covers.
 fn at_start(last: &RecordedDigest, build: u64, reached: Slot) -> Replay {
     match (reached < last.slot, last.is_contradicted) {
@@ -185,6 +197,20 @@ fn at_start(last: &RecordedDigest, build: u64, reached: Slot) -> Replay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_digest_is_recorded_early_only_if_the_group_is_quiet() {
+        let at = |millis| Time::default().plus(Duration::from_millis(millis));
+        for (affordable, last, cost, expected, situation) in [
+            (0, 0, 100, 200, "the first command after a long time"),
+            (40_000, 39_999, 100, 40_000, "steady writes"),
+            (40_000, 5_000, 100, 7_000, "the writes have ended"),
+            (1_000, 100, 0, 1_000, "a cheap digest"),
+        ] {
+            let due = due(at(affordable), (at(0), at(last)), Duration::from_millis(cost));
+            assert_eq!(due, at(expected), "{situation}");
+        }
+    }
 
     #[test]
     fn only_a_replay_by_another_executable_is_checked_and_a_difference_outlasts_a_restart() {
