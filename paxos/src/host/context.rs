@@ -136,7 +136,7 @@ impl GroupView {
             // The reason is for operators only, because it can name files.
             Condition::Withheld => (
                 UnavailableCause::Withheld,
-                "this replica withholds its state until it is repaired, or 'member adopt' replaces it; use another node"
+                "this replica withholds its state, and 'status' says why; use another node"
                     .into(),
             ),
             Condition::Copied => (

@@ -485,7 +485,7 @@ impl State {
                 &format!(
                     "this executable has replayed the log, and has not reached the state that the previous one had at slot {slot}"
                 ),
-                "Start the previous release once and stop it gracefully, or choose a state with 'member adopt'",
+                "To keep what clients have seen, start the previous release once and stop it gracefully. Or choose a state with 'member adopt'",
             ),
             Trust::Unverified => withheld(
                 "the checksums of its database had to be computed again",

@@ -13,8 +13,8 @@ pub fn rescue_caveat(replica: &Group) -> Option<String> {
     }
     let name = serde_json::json!(condition)["name"].as_str()?.to_owned();
     Some(format!(
-        "group {group}: this state was rescued from node {}, whose condition is '{name}'; no majority has confirmed it, and \
-         another node may have later writes or other data",
+        "group {group}: this state was rescued from node {}, whose condition is '{name}'; no majority has confirmed it, so it \
+         may lack acknowledged writes, or have other data than clients have seen",
         replica.node()
     ))
 }
