@@ -132,7 +132,7 @@ impl Base {
         }
         let limit = self.log.chosen().plus(self.max_ahead());
         for (entry, slot) in entries.into_iter().zip((first.0..=u64::MAX).map(Slot)) {
-            if slot > limit || self.disk_lags() {
+            if slot > limit || self.disk_lags() || !self.is_accepting {
                 break;
             }
             if slot <= self.log.chosen() {

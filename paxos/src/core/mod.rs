@@ -206,6 +206,8 @@ struct Base {
     placement: Placement,
     observer: Observer,
     abstention: Abstention,
+    /// False while the node shuts down.
+    is_accepting: bool,
     hints: MembershipHints,
     addresses: Addresses,
     introductions: Introductions,
@@ -355,6 +357,12 @@ impl Replica {
         self.base.placement.avoids_leading = is_on;
     }
 
+    /// From now on, the replica neither accepts entries nor proposes commands. It still learns the chosen ones.
+    #[cfg(feature = "runtime")]
+    pub(crate) const fn stop_accepting(&mut self) {
+        self.base.is_accepting = false;
+    }
+
     /// Returns the next output, or `None` when there is nothing left to do.
     pub fn poll(&mut self) -> Option<Output> {
         while self.base.needs_flush && self.base.outputs.is_empty() && self.base.log.quarantine().is_none() {
@@ -467,6 +475,7 @@ impl Base {
             placement: Placement::default(),
             observer: Observer::new(log.members()),
             abstention: Abstention::default(),
+            is_accepting: true,
             hints: MembershipHints::default(),
             addresses: Addresses::default(),
             introductions: Introductions::default(),

@@ -339,9 +339,14 @@ impl<C> Host<C> {
             Event::Keep => parts.repair.keep(cx),
             Event::Dismiss => parts.repair.dismiss(cx),
             Event::RecordDigests => parts.audit.record_digests(now),
-            Event::StopApplying => {
+            Event::StopAccepting => {
+                cx.replica.stop_accepting();
                 // Saving a large state takes long enough for a leader to hand back for priority or balance.
                 cx.replica.avoid_leading(true);
+                // The peers may be waiting for this node's commit index, to shut down as well.
+                cx.step(Input::HurryTo(cx.group.membership.members.iter().map(|it| it.node).collect()));
+            }
+            Event::StopApplying => {
                 cx.step(Input::HoldApply(true));
                 self.final_slot = Some(cx.replica.status(now).applied);
             }

@@ -75,7 +75,9 @@ pub(crate) enum Event {
     Dismiss,
     /// The machine is a service, whose digests are recorded from now on.
     RecordDigests,
-    /// The node shuts down. The machine gets no further entries, so that a snapshot covers all that it has applied.
+    /// The node shuts down. The replica accepts no further entries, but still learns and applies chosen entries.
+    StopAccepting,
+    /// The machine gets no further entries, so that a snapshot covers all that it has applied.
     StopApplying,
     /// Why the node has lost its files, or `None` once they are back.
     FilesLost(Option<String>),

@@ -33,6 +33,7 @@ use super::{
 };
 use crate::{
     alarm::Alarms,
+    core::Status,
     host::{
         self,
         poison::{Guard, Poison, PoisonState},
@@ -48,6 +49,9 @@ use crate::{
 
 /// A disk or a state machine that hangs delays a shutdown by this much.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The part of that time for learning which of the accepted entries are chosen. Without a quorum, some never are.
+const LEARN_TIMEOUT: Duration = Duration::from_secs(1);
+const LEARN_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A running node, which hosts groups. The `Node`s of `paxos-server` and of `kvstore` each contain one.
 ///
@@ -295,6 +299,9 @@ impl Node {
 
     /// Without this, the next release would execute the latest commands again with its own `apply`. A database would
     /// not execute them, and so lose their replies.
+    ///
+    /// A saved state has every chosen entry that its node has voted for. So after all nodes have stopped, any majority
+    /// includes a state with all that was acknowledged.
     async fn save_states(&self) {
         let mut saves = JoinSet::new();
         for group in self.groups() {
@@ -302,8 +309,10 @@ impl Node {
                 continue;
             }
             group.suspend_requests(true);
-            group.0.notify(Event::Host(host::Event::StopApplying));
+            group.0.notify(Event::Host(host::Event::StopAccepting));
             saves.spawn(async move {
+                _ = tokio::time::timeout(LEARN_TIMEOUT, applied_all(&group)).await;
+                group.0.notify(Event::Host(host::Event::StopApplying));
                 if let Err(error) = group.save_snapshot().await {
                     tracing::info!(group = %group.id(), %error, "the state was not saved before the shutdown");
                 }
@@ -365,6 +374,14 @@ impl fmt::Debug for Node {
             .field("groups", &self.groups())
             .field("halted", &self.environment.halt.reason())
             .finish_non_exhaustive()
+    }
+}
+
+/// Waits until the replica has passed its whole log to the machine.
+async fn applied_all(group: &Group) {
+    let is_behind = |status: Status| status.applied < status.last;
+    while is_behind(group.status_without_digest().await.replica) {
+        tokio::time::sleep(LEARN_INTERVAL).await;
     }
 }
 

@@ -41,6 +41,7 @@ pub(crate) enum Episode {
     SlowDisks,
     HungDisks,
     RollingRestart,
+    FullStop,
     /// Those of the first nodes are ahead for a while.
     WrongClocks {
         nodes: u64,
@@ -94,6 +95,7 @@ impl Episode {
             Self::SlowDisks => slow_disks(cluster, shard).await,
             Self::HungDisks => hung_disks(cluster, shard).await,
             Self::RollingRestart => rolling_restart(cluster, shard).await,
+            Self::FullStop => full_stop(cluster, shard).await,
             Self::WrongClocks { nodes, millis, seconds } => {
                 wrong_clocks(cluster, shard, nodes, millis, seconds).await;
             }
@@ -314,6 +316,35 @@ async fn rolling_restart(cluster: &Arc<Cluster>, shard: GroupId) {
             < last
         {}
     }
+}
+
+/// Shuts all nodes down under load, at once or one after another.
+async fn full_stop(cluster: &Arc<Cluster>, shard: GroupId) {
+    let groups = cluster.groups(shard);
+    let spread = 1 << fastrand::u32(..10);
+    let mut tasks = JoinSet::new();
+    for (node, caller) in cluster.locals(shard) {
+        let cluster = cluster.clone();
+        tasks.spawn(async move {
+            let write = async {
+                while caller.clone().append(0).await.is_ok() {
+                    sleep(MILLISECOND).await;
+                }
+            };
+            let stop = async {
+                sleep(fastrand::u32(20..20 + spread) * MILLISECOND).await;
+                cluster.shut_down(node).await;
+            };
+            tokio::join!(write, stop);
+        });
+    }
+    tasks.join_all().await;
+    let mut saved = Vec::new();
+    for group in groups {
+        saved.push(group.status().await.replica.snapshot);
+    }
+    saved.sort();
+    assert_eq!(saved[1], saved[2], "a majority has not saved the last slot: {saved:?}");
 }
 
 /// The uptime of a command that any node has accepted between two instants.

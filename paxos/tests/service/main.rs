@@ -225,6 +225,14 @@ fn a_clean_restart_loses_no_reply() {
 
 #[test]
 #[ignore = "slow"]
+fn after_a_shutdown_of_all_nodes_any_majority_has_the_last_state() {
+    for seed in search::seeds(0..4) {
+        run_in(Shape { is_sharded: false, ..Shape::of(seed) }, seed, vec![Episode::FullStop; 12]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_lease_lasts_its_ttl_whatever_the_clocks_do() {
     let cases = [(1, 3_600_000, 5), (4, -3_600_000, 5), (4, 3_600_000, 70)];
     search_with(&cases.map(|(nodes, millis, seconds)| Episode::WrongClocks { nodes, millis, seconds }));

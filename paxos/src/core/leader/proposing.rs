@@ -46,7 +46,7 @@ impl Intake {
 impl Leader {
     /// Proposes queued commands until the window is full.
     pub(crate) fn propose_waiting(&mut self, base: &mut Base) {
-        if self.transfer.commands_wait() || !self.has_adopted() {
+        if self.transfer.commands_wait() || !self.has_adopted() || !base.is_accepting {
             return;
         }
         if self.intake.origins.is_none() {
@@ -87,7 +87,7 @@ impl Leader {
         let may_propose =
             !self.transfer.commands_wait() && self.has_adopted() && self.intake.origins.is_some();
         let is_next = self.next == after.next() && base.log.chosen() == after;
-        if !may_propose || !is_next || base.requests.is_draining() {
+        if !may_propose || !is_next || base.requests.is_draining() || !base.is_accepting {
             return false;
         }
         let Some(sequence) = base.requests.proposals.number_substitute(substitute) else { return false };

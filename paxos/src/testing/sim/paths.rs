@@ -54,7 +54,7 @@ paths! {
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
         AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying Inquire Adopt
-        Keep Dismiss MachineWaits FilesLost TrustCopy RecordDigests
+        Keep Dismiss MachineWaits FilesLost TrustCopy RecordDigests StopAccepting
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot SyncCommitIndex }
     Read { Linearizable Lease Bounded Stale }
@@ -92,6 +92,7 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         path => ![
             "Event::RecordDigests",
             "JobKind::SaveDigest",
+            "Event::StopAccepting",
             "Event::StopApplying",
             "Event::Inquire",
             "Event::Adopt",
