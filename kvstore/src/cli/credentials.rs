@@ -1,17 +1,14 @@
 //! The flags for certificates, TLS and logging in.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
-use paxos_server::Failure;
+use paxos_server::{Failure, Program, cli::read_password};
 
 use crate::{
     net::{self, Login, PeerTls, Secret, TlsConfig},
     program::Result,
 };
-
-/// The variable that holds the password itself. There is no flag for it, which would be visible in `ps`.
-const PASSWORD_VARIABLE: &str = "KVSTORE_PASSWORD";
 
 /// The login of a client. A node uses it to log in to other nodes.
 #[derive(Clone, Debug, Default, Args)]
@@ -20,22 +17,22 @@ pub(crate) struct LoginOptions {
     /// The user to log in as, with the password in --password-file or KVSTORE_PASSWORD [default: default]
     #[arg(id = "login_user", long = "user", env = "KVSTORE_USER", value_name = "NAME", global = true)]
     pub user: Option<String>,
-    /// A file whose first line is the user's password
+    /// A file or pipe whose only line is the user's password
     #[arg(long, env = "KVSTORE_PASSWORD_FILE", value_name = "FILE", global = true)]
     pub password_file: Option<PathBuf>,
 }
 
 impl LoginOptions {
-    /// Reads the password, if there is one, and makes it the default login of the process.
-    pub(crate) fn install(&self) -> Result<()> {
-        let secret = read_password(self.password_file.as_deref())?;
-        if !secret.0.is_empty() {
-            net::install_login(Login { user: self.user.clone().unwrap_or_else(|| "default".into()), secret });
-        } else if let Some(user) = &self.user {
-            let text = format!("--user {user} needs a password, in --password-file or {PASSWORD_VARIABLE}");
+    /// Reads the password, if there is one, makes it the default login of the process, and returns it.
+    pub(crate) fn install(self, program: Program) -> Result<Option<Secret>> {
+        let password = read_password(program, self.password_file.as_deref())?;
+        if let Some(secret) = password.clone() {
+            net::install_login(Login { user: self.user.unwrap_or_else(|| "default".into()), secret });
+        } else if let Some(user) = self.user {
+            let text = format!("--user {user} needs a password, in --password-file or KVSTORE_PASSWORD");
             return Err(Failure::usage(text));
         }
-        Ok(())
+        Ok(password)
     }
 }
 
@@ -66,13 +63,4 @@ impl TlsOptions {
         let Self { resp, http, client_auth, peers, peer_name } = self.clone();
         TlsConfig { resp, http, client_auth, peers, peer_name }
     }
-}
-
-/// The password in `file`, or else in [`PASSWORD_VARIABLE`]. It is empty if there is neither.
-pub(super) fn read_password(file: Option<&Path>) -> Result<Secret> {
-    if let Some(file) = file {
-        return Secret::from_file(file).map_err(|error| Failure::usage(format!("--password-file {error}")));
-    }
-    let text = std::env::var_os(PASSWORD_VARIABLE).unwrap_or_default().into_string();
-    text.map(Secret).map_err(|_| Failure::usage(format!("{PASSWORD_VARIABLE} is not valid UTF-8")))
 }

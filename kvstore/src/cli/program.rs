@@ -10,7 +10,7 @@ use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches, Subcommand};
 use kvstore_blobs::{BlobPlugin, Engine};
 use paxos::{ApplyCommand, plugins::Plugins};
 use paxos_server::{
-    Certificates, Failure, NodeConfig, Program, Server,
+    Certificates, Failure, NodeConfig, Program, Secret, Server,
     admin::Protocol,
     backup::BackupFormat,
     cli::{self, CommandLine, Demo, Settings},
@@ -83,16 +83,21 @@ pub fn main() -> ExitCode {
 /// Like [`main`], with plug-ins. `--storage` and `--value-storage` accept their names. The first snapshot store and
 /// the first transport replace the built-in ones; see `paxos/book/plugins/overview.md`.
 pub fn main_with(plugins: Plugins) -> ExitCode {
-    cli::main(KvStore(plugins), std::env::args_os())
+    cli::main(KvStore { plugins, password: None }, std::env::args_os())
 }
 
-pub(super) struct KvStore(pub(super) Plugins);
+#[derive(Default)]
+pub(super) struct KvStore {
+    plugins: Plugins,
+    /// Set by `log_in`.
+    password: Option<Secret>,
+}
 
 impl CommandLine for KvStore {
     type Replica = Arc<Serving>;
 
     fn program(&self) -> Program {
-        with_plugins(self.0)
+        with_plugins(self.plugins)
     }
 
     fn add_flags(&self, command: Command) -> Command {
@@ -126,7 +131,7 @@ impl CommandLine for KvStore {
     }
 
     fn adjust(&self, flag: Arg) -> Arg {
-        let plugins = self.0;
+        let plugins = self.plugins;
         match flag.get_long() {
             Some("endpoints") => {
                 flag.help(ENDPOINTS_HELP).default_value("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003")
@@ -165,8 +170,8 @@ impl CommandLine for KvStore {
         flags: &ArgMatches,
     ) -> Result<Arc<dyn Protocol>> {
         certificates.into_iter().for_each(net::install_certificates);
-        parse::<LoginOptions>(flags)?.install()?;
-        Ok(protocol::system(self.0))
+        self.password = parse::<LoginOptions>(flags)?.install(self.program())?;
+        Ok(protocol::system(self.plugins))
     }
 
     fn run(&mut self, matches: &ArgMatches) -> Option<Result> {
@@ -175,7 +180,7 @@ impl CommandLine for KvStore {
         }
         match matches.subcommand()? {
             (name, _) if Action::has_subcommand(name) => {
-                Some(parse(matches).and_then(|action| run(action, self.0)))
+                Some(parse(matches).and_then(|action| run(action, self.plugins)))
             }
             ("config", config) if ConfigAction::has_subcommand(config.subcommand_name()?) => {
                 let mut command = cli::command(self);
@@ -195,7 +200,7 @@ impl CommandLine for KvStore {
         flags: &ArgMatches,
     ) -> Result<(Server<Arc<Serving>>, paxos_server::Config)> {
         let options: ServeOptions = parse(flags)?;
-        Ok(serve::server(options.node_config(node, self.0)?, flags.get_flag("witness")))
+        Ok(serve::server(options.node_config(node, self.plugins, self.password)?, flags.get_flag("witness")))
     }
 
     fn demo(&self, flags: &ArgMatches) -> Result<Box<dyn Demo>> {
@@ -204,7 +209,7 @@ impl CommandLine for KvStore {
 
     fn backups(&self, flags: &ArgMatches) -> Arc<dyn BackupFormat> {
         let value_cache = flags.try_get_one("value_cache").ok().flatten().copied().unwrap_or_default();
-        Arc::new(Backups { plugins: self.0, value_cache })
+        Arc::new(Backups { plugins: self.plugins, value_cache })
     }
 
     fn search(&self, flags: &ArgMatches) -> Result<impl Fn(&ApplyCommand) -> Vec<String>> {
@@ -240,22 +245,22 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        cli::command(&KvStore(Plugins::default())).debug_assert();
+        cli::command(&KvStore::default()).debug_assert();
     }
 
     #[test]
     fn keywords_may_have_any_case() {
         let line = "kvstore serve --id 1 --route Redirect --max-memory AUTO --max-memory-policy AllKeys-LRU";
-        cli::command(&KvStore(Plugins::default())).try_get_matches_from(line.split(' ')).unwrap();
+        cli::command(&KvStore::default()).try_get_matches_from(line.split(' ')).unwrap();
         assert_eq!("LevelDB".parse(), Ok(paxos_backends::Backend::LevelDb));
     }
 
     #[test]
     fn the_flags_have_the_same_defaults_as_an_embedded_node() {
-        let matches =
-            cli::command(&KvStore(Plugins::default())).get_matches_from(["kvstore", "serve", "--id=1"]);
+        let matches = cli::command(&KvStore::default()).get_matches_from(["kvstore", "serve", "--id=1"]);
         let options: ServeOptions = parse(matches.subcommand().unwrap().1).unwrap();
-        let config = options.node_config(NodeConfig::new(1, "kvstore-data"), Plugins::default()).unwrap();
+        let config =
+            options.node_config(NodeConfig::new(1, "kvstore-data"), Plugins::default(), None).unwrap();
         // An embedded node shares its container with the rest of the program.
         let embedded = Config { derives_max_memory: true, ..Config::new(1, "kvstore-data") };
         assert_eq!(format!("{config:#?}"), format!("{:#?}", embedded.resolved()));
@@ -278,9 +283,9 @@ mod tests {
                 embedded.resp = listener(given);
                 words.extend(["--resp", given]);
             }
-            let matches = cli::command(&KvStore(Plugins::default())).get_matches_from(words);
+            let matches = cli::command(&KvStore::default()).get_matches_from(words);
             let flags: ServeOptions = parse(matches.subcommand().unwrap().1).unwrap();
-            let served = flags.node_config(embedded.node.clone(), Plugins::default()).unwrap();
+            let served = flags.node_config(embedded.node.clone(), Plugins::default(), None).unwrap();
             for config in [embedded, served] {
                 assert_eq!(config.resolved().resp.as_deref(), expected, "{client_auth} {given:?}");
             }

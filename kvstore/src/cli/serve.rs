@@ -9,11 +9,12 @@ use clap::{
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos::plugins::Plugins;
 use paxos_server::{
-    Failure, NodeConfig, Server,
+    NodeConfig, Server,
+    cli::read_monitor_password,
     internal::{duration, listener, show_only},
 };
 
-use super::credentials::{TlsOptions, read_password};
+use super::credentials::TlsOptions;
 use crate::{
     net::Secret,
     node::{self, Config, DEFAULT_RESP, Serving, ValueStorage},
@@ -88,17 +89,17 @@ pub(super) struct ServeOptions {
     clients: ClientHandlingOptions,
     #[command(flatten, next_help_heading = "Clients")]
     server: Options,
-    /// A file whose first line is a password that gives access only to the web page, the status, INFO and /metrics,
-    /// with any user name
+    /// A file whose only line is a password that gives access only to the web page, the status, INFO and
+    /// /metrics, with any user name
     #[arg(long, env = "KVSTORE_MONITOR_PASSWORD_FILE", value_name = "FILE", help_heading = "Access")]
     monitor_password_file: Option<PathBuf>,
     /// Serve other machines without a password or a client certificate, and turn protected mode off. Anyone who
     /// reaches such a port can read and change all data. A password that is set is still enforced
     #[arg(long, env = "KVSTORE_ALLOW_UNAUTHENTICATED_ACCESS", help_heading = "Access")]
     allow_unauthenticated_access: bool,
-    /// Admit nodes that do not prove the password, as those of release 0.2.6 cannot. Anyone who reaches --peer can
-    /// then read and change all data, unless --tls-peers is require
-    #[arg(long, env = "KVSTORE_ALLOW_UNAUTHENTICATED_PEERS", help_heading = "Upgrades")]
+    /// Admit nodes and remote handles that have no password, as while a cluster is getting its first one.
+    /// Anyone who reaches --peer can then read and change all data, unless --tls-peers is require
+    #[arg(long, env = "KVSTORE_ALLOW_UNAUTHENTICATED_PEERS", help_heading = "Access")]
     allow_unauthenticated_peers: bool,
     /// Which keys to evict at --max-memory, as in Redis' maxmemory-policy. The allkeys policies can evict any
     /// key, including locks and queues. Use the same value on every node
@@ -183,13 +184,15 @@ struct ClientHandlingOptions {
 }
 
 impl ServeOptions {
-    /// The node's configuration, not validated yet. Reads the password.
-    pub(super) fn node_config(&self, node: NodeConfig, plugins: Plugins) -> Result<Config> {
+    /// The node's configuration, not validated yet.
+    pub(super) fn node_config(
+        &self,
+        node: NodeConfig,
+        plugins: Plugins,
+        password: Option<Secret>,
+    ) -> Result<Config> {
         let Self { advertise, replication, storage, clients, mut server, .. } = self.clone();
-        server.access.password = read_password(server.access.password_file.as_deref())?;
-        let monitor_password = self.monitor_password_file.as_deref().map(Secret::from_file).transpose();
-        let monitor_password =
-            monitor_password.map_err(|error| Failure::usage(format!("--monitor-password-file {error}")))?;
+        server.access.password = password.unwrap_or_default();
         if server.room.max_memory == AUTO_MAX_MEMORY {
             server.room.max_memory = 0;
         }
@@ -205,7 +208,7 @@ impl ServeOptions {
             sentinel_without_password: clients.sentinel_without_password,
             allow_unauthenticated_access: self.allow_unauthenticated_access,
             allow_unauthenticated_peers: self.allow_unauthenticated_peers,
-            monitor_password,
+            monitor_password: read_monitor_password(self.monitor_password_file.as_deref())?,
             tls: self.tls.config(),
             advertise_resp: advertise.resp,
             advertise_tls_resp: advertise.tls_resp,

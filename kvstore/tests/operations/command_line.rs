@@ -12,10 +12,11 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Runs `kvstore` in a new directory that holds `settings` as `kvstore.toml`.
+/// Runs `kvstore` in a new directory that holds `settings` as `kvstore.toml`, and the file `password`.
 fn with_file(settings: &str, args: &[&str]) -> Output {
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("kvstore.toml"), settings).expect("a file");
+    std::fs::write(directory.path().join("password"), "secret\n").expect("a file");
     let output = kvstore(args).current_dir(&directory).output().expect("the program runs");
     assert!(!directory.path().join("kvstore-data").exists());
     output
@@ -36,6 +37,7 @@ fn config_check_rejects_what_serve_rejects_with_the_same_message() {
         "tls-ca = 'missing.crt'",
         "tls-cert = 'kvstore.toml'\ntls-key = 'kvstore.toml'",
         "password-file = 'missing'",
+        "password-file = 'kvstore.toml'",
         "resp = '0.0.0.0:2'",
         "sentinel = '0.0.0.0:2'",
         "http = '0.0.0.0:2'",
@@ -58,7 +60,7 @@ fn config_check_accepts_open_ports_that_are_guarded_or_allowed() {
     let ports = "resp = '0.0.0.0:2'\nsentinel = '0.0.0.0:3'\nhttp = '0.0.0.0:4'";
     for settings in [
         "protected-mode = true",
-        "peer = '0.0.0.0:1'\npassword-file = 'kvstore.toml'",
+        "peer = '0.0.0.0:1'\npassword-file = 'password'",
         "peer = '0.0.0.0:1'\nallow-unauthenticated-access = true",
     ] {
         let checked = with_file(&format!("{NODE}{ports}\n{settings}"), &["config", "check"]);

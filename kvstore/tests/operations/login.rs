@@ -39,6 +39,27 @@ fn the_cli_authenticates_and_never_prints_the_password() {
 }
 
 #[test]
+fn a_node_reads_its_password_from_a_pipe_and_a_variable_gives_the_same_one() {
+    let mut cluster = Cluster::new(1, &[]);
+    cluster.wrapper = vec!["bash", "-c", r#"exec "$@" --password-file <(printf 's3cret@\r\n')"#, "bash"];
+    cluster.start_node(1);
+    let address = format!("{HOST}:{}", cluster.resp[0]);
+    let put_with = |value| put(&address, &[], &[("KVSTORE_PASSWORD", value)]);
+    eventually("the node serves", || put_with(PASSWORD).0.then_some(()).ok_or_else(|| cluster.log(1)));
+    for (value, expected) in [
+        ("s3cret@\n", "OK"),
+        ("s3cret@\r", "OK"),
+        ("s3cret@ ", "WRONGPASS"),
+        ("", "NOAUTH"),
+        ("\n", "KVSTORE_PASSWORD has no password"),
+        ("s3cret@\ns3cret@", "KVSTORE_PASSWORD has several lines"),
+    ] {
+        let (succeeded, output) = put_with(value);
+        assert!(succeeded == (expected == "OK") && output.contains(expected), "{value:?}: {output}");
+    }
+}
+
+#[test]
 fn the_monitoring_password_only_monitors_and_needs_no_majority() {
     let directory = tempfile::tempdir().expect("a directory");
     let [admin, monitor] = ["admin", "look"].map(|password| {

@@ -7,7 +7,7 @@ fn convert_files(files: &[(&str, &[u8])]) -> Result<Conversion, String> {
     for (name, bytes) in files {
         std::fs::write(directory.path().join(name), bytes).unwrap();
     }
-    let command = paxos_server::cli::command(&KvStore(paxos::plugins::Plugins::default()));
+    let command = paxos_server::cli::command(&KvStore::default());
     let source = Source::read(&directory.path().join(files[0].0));
     let conversion =
         source.and_then(|source| Conversion::new(&source, command.find_subcommand("serve").unwrap()));

@@ -50,7 +50,8 @@ pub trait CommandLine: Sized {
         Vec::new()
     }
 
-    /// Reads the login, for a subcommand that may connect to a node.
+    /// Reads the login, for a subcommand that may connect to a node. It is called at most once: keep the
+    /// result of [`read_password`](super::read_password) for [`server`](Self::server).
     fn log_in(&mut self, certificates: Option<Certificates>, flags: &ArgMatches)
     -> Result<Arc<dyn Protocol>>;
 

@@ -39,6 +39,7 @@ mod trust;
 
 pub use self::{
     command_line::CommandLine,
+    credentials::{read_monitor_password, read_password},
     demo::{Demo, DemoOptions},
     main::{command, main},
     settings::Settings,

@@ -9,7 +9,10 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
 use super::{
-    command_line::CommandLine, credentials::certificates, node_options::NodeOptions, parsing::unit_warnings,
+    command_line::CommandLine,
+    credentials::{MONITOR_PASSWORD_FLAG, PASSWORD_FLAG, certificates},
+    node_options::NodeOptions,
+    parsing::unit_warnings,
     restart, systemd,
 };
 use crate::{
@@ -18,7 +21,6 @@ use crate::{
     failure::{Exit, Failure, Result},
     net::Certificates,
     node::{Definition, Node},
-    program::Program,
     terminal::{Signals, block_on_threads, eprint_line, errors},
 };
 
@@ -123,9 +125,8 @@ impl ProcessOptions {
 
     /// Runs the node until it is stopped.
     fn run(&self, threads: usize, definition: Definition<()>, config: Config) -> Result {
-        let program = definition.program;
         let stdin_closed = if self.exit_with_stdin { watch_stdin() } else { CancellationToken::new() };
-        block_on_threads(program.name, threads, serve(program, Node::start(definition, config), stdin_closed))
+        block_on_threads(definition.program.name, threads, serve(definition, config, stdin_closed))
     }
 }
 
@@ -140,16 +141,14 @@ async fn describe(node: &Node<()>) -> &'static str {
     }
 }
 
-async fn serve(
-    program: Program,
-    start: impl Future<Output = Result<Node<()>>>,
-    stdin_closed: CancellationToken,
-) -> Result {
+async fn serve(definition: Definition<()>, config: Config, stdin_closed: CancellationToken) -> Result {
+    let passwords =
+        [(PASSWORD_FLAG, config.password.clone()), (MONITOR_PASSWORD_FLAG, config.monitor_password.clone())];
     let mut signals = Signals::new()?;
     // systemd starts its watchdog at `READY`, which a restarted process has already reported.
-    let is_watched = restart::resume(program.name);
+    let is_watched = restart::resume(definition.program.name);
     let node = tokio::select! {
-        node = start => node?,
+        node = Box::pin(Node::start(definition, config)) => node?,
         never = systemd::feed_watchdog(|| is_watched) => match never {},
         why = stop_signal(&mut signals, &stdin_closed) => {
             tracing::info!(why, "stopped during startup");
@@ -173,7 +172,8 @@ async fn serve(
     let never = CancellationToken::new();
     tokio::select! {
         () = node.shutdown() => if restart.is_some() {
-            tracing::error!(error = %restart::exec(), "cannot restart; start the node again");
+            let Err(error) = restart::exec(&passwords);
+            tracing::error!(%error, "cannot restart; start the node again");
         },
         never = systemd::feed_watchdog(|| restart.is_some()) => match never {},
         why = stop_signal(&mut signals, &never) => tracing::warn!(why, "second signal: stopping immediately"),

@@ -7,6 +7,7 @@ use paxos::ApplyCommand;
 
 use super::{
     command_line::CommandLine,
+    credentials::{read_monitor_password, read_password},
     demo::{Demo, DemoOptions},
     help::serve_examples,
     main::main,
@@ -18,7 +19,7 @@ use crate::{
     backup::BackupFormat,
     config::{Config, DEFAULT_CLIENT_MEMORY_MIB, DEFAULT_HTTP, DEFAULT_LISTEN, NodeConfig},
     failure::{Failure, Result},
-    net::{Certificates, PeerTls, Secret},
+    net::{Certificates, PeerTls},
     program::Program,
     server::{Contents, Server},
     service::Backups,
@@ -52,7 +53,7 @@ struct Standard<R> {
 
 #[derive(Debug, Args)]
 pub(super) struct Login {
-    /// A file whose first line is the administrator's password, the same on all nodes
+    /// A file or pipe whose only line is the administrator's password, the same on all nodes
     #[arg(long, env = "PROGRAM_PASSWORD_FILE", value_name = "FILE", global = true)]
     password_file: Option<PathBuf>,
 }
@@ -82,17 +83,21 @@ pub(super) struct ServeFlags {
     /// Any other address than a loopback one needs --password-file. Nodes that join must be able to reach it
     #[arg(long, env = "PROGRAM_HTTP", value_name = "HOST:PORT")]
     http: Option<String>,
-    /// A file whose first line is a password that gives access only to the web page, the status and /metrics
+    /// A file whose only line is a password that gives access only to the web page, the status and /metrics
     #[arg(long, env = "PROGRAM_MONITOR_PASSWORD_FILE", value_name = "FILE")]
     monitor_password_file: Option<PathBuf>,
     /// Start although other machines can reach --peer or --http without a password or a certificate. Anyone who
     /// reaches those ports can read and change all data
     #[arg(long, env = "PROGRAM_ALLOW_UNAUTHENTICATED_ACCESS")]
     allow_unauthenticated_access: bool,
-    /// Admit nodes and remote handles that do not prove the password, as those of release 0.2.6 cannot. Anyone who
-    /// reaches --peer can then read and change all data, unless --tls-peers is require
+    /// Admit nodes and remote handles that have no password, as while a cluster is getting its first one.
+    /// Anyone who reaches --peer can then read and change all data, unless --tls-peers is require
     #[arg(long, env = "PROGRAM_ALLOW_UNAUTHENTICATED_PEERS")]
     allow_unauthenticated_peers: bool,
+    /// Keep rollback to the previous release possible: while any node runs with this flag, the cluster
+    /// version is not raised, and features that need a newer one stay off
+    #[arg(long, env = "PROGRAM_HOLD_LEVEL")]
+    hold_level: bool,
     /// The address for administration [default: --tls-http or --http, with the peer address's host instead of
     /// 0.0.0.0]
     #[arg(
@@ -251,12 +256,7 @@ pub(super) fn log_in(
     flags: &ArgMatches,
 ) -> Result<Http> {
     let Login { password_file } = Login::from_arg_matches(flags).map_err(Failure::usage)?;
-    let in_file = password_file.as_deref().map(Secret::from_file).transpose();
-    let in_file = in_file.map_err(|error| Failure::usage(format!("--password-file {error}")))?;
-    // There is no flag for the password itself, which would be visible in `ps`.
-    let in_variable =
-        std::env::var(program.variable("password")).ok().filter(|it| !it.is_empty()).map(Secret);
-    Ok(Http::new(program, in_file.or(in_variable), certificates))
+    Ok(Http::new(program, read_password(program, password_file.as_deref())?, certificates))
 }
 
 pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Result<Config> {
@@ -268,6 +268,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         monitor_password_file,
         allow_unauthenticated_access,
         allow_unauthenticated_peers,
+        hold_level,
         advertise_http,
         client_memory_mib,
         tls_listen,
@@ -281,9 +282,6 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
     };
     let listen = plaintext(listen, &tls_listen, DEFAULT_LISTEN);
     let http = plaintext(http, &tls_http, DEFAULT_HTTP);
-    let monitor_password = monitor_password_file.as_deref().map(Secret::from_file).transpose();
-    let monitor_password =
-        monitor_password.map_err(|error| Failure::usage(format!("--monitor-password-file {error}")))?;
     let Http { password, certificates, .. } = login;
     Ok(Config {
         node,
@@ -296,10 +294,10 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
         tls_http,
         advertise_http,
         password,
-        monitor_password,
+        monitor_password: read_monitor_password(monitor_password_file.as_deref())?,
         allow_unauthenticated_access,
         allow_unauthenticated_peers,
-        holds_rollback: false,
+        holds_rollback: hold_level,
         certificates,
         tls_peers,
         tls_peer_name,
@@ -400,6 +398,7 @@ mod tests {
         for (text, expected) in [
             ("eleciton-timeout = '1s'", "no setting 'eleciton-timeout'; did you mean 'election-timeout'?"),
             ("id = 1\nid = 2", "line 2: duplicate key"),
+            ("hold-level = 1", "'hold-level' must be true or false"),
             ("lease-reads = 'yes'", "'lease-reads' must be true or false"),
             ("[id]\nx = 1", "'id' must be a string, a number"),
             ("lease-reads = true\nlease_reads = false", "'lease-reads' is set twice"),

@@ -1,15 +1,21 @@
 //! Passwords, and the text files that hold them.
 
 use std::{
-    fmt, io,
+    fmt,
+    fs::File,
+    io::{self, Read},
     path::{Path, PathBuf},
 };
+
+/// The limit for a password with its line endings, which also ends the read of an endless input. A password
+/// must fit into the buffer of a pipe, because a restart passes it on through one.
+const MAX_BYTES: usize = 4096;
 
 /// A password. Its `Debug` output is redacted.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);
 
-/// Why a password file cannot be used.
+/// Why a password cannot be read. Each variant names the file or variable, and none quotes its contents.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecretError {
@@ -22,15 +28,35 @@ pub enum SecretError {
     /// The first line is empty.
     #[error("{0} has no password in its first line")]
     Empty(PathBuf),
+    /// A line after the first is not blank.
+    #[error("{0} has several lines, so it is ambiguous which is the password; remove all others")]
+    SeveralLines(PathBuf),
+    /// The input is too long to be a password.
+    #[error("{0} has more than {MAX_BYTES} bytes; it must hold only the password")]
+    TooLong(PathBuf),
 }
 
 impl Secret {
-    /// Reads the first line of a UTF-8 or UTF-16 file.
+    /// Reads a file or a pipe that holds one line of UTF-8 or UTF-16. A byte order mark, the line ending and
+    /// trailing blank lines are not part of the password, but spaces in its line are.
     pub fn from_file(file: &Path) -> Result<Self, SecretError> {
-        let bytes = std::fs::read(file).map_err(|error| SecretError::Io(file.into(), error))?;
-        let text = decode_text(&bytes).ok_or_else(|| SecretError::Encoding(file.into()))?;
-        let line = text.lines().next().filter(|line| !line.is_empty());
-        line.map(|line| Self(line.to_owned())).ok_or_else(|| SecretError::Empty(file.into()))
+        Self::read(file, File::open(file).map_err(|error| SecretError::Io(file.into(), error))?)
+    }
+
+    /// Like [`from_file`](Self::from_file), for any `input`. Errors call it `name`.
+    pub(crate) fn read(name: &Path, input: impl Read) -> Result<Self, SecretError> {
+        let mut bytes = Vec::new();
+        let length = input.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes);
+        if length.map_err(|error| SecretError::Io(name.into(), error))? > MAX_BYTES {
+            return Err(SecretError::TooLong(name.into()));
+        }
+        let text = decode_text(&bytes).ok_or_else(|| SecretError::Encoding(name.into()))?;
+        // A shell's `$(cat FILE)` leaves the CR of a CRLF.
+        match text.split_once(['\r', '\n']).unwrap_or((&text, "")) {
+            ("", _) => Err(SecretError::Empty(name.into())),
+            (line, rest) if rest.trim().is_empty() => Ok(Self(line.into())),
+            _ => Err(SecretError::SeveralLines(name.into())),
+        }
     }
 }
 
@@ -60,13 +86,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_file_reads_the_same_in_every_encoding() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let with_bom = "\u{feff}s\u{e9}same\r\n";
-        let utf16 = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [Vec::from("s\u{e9}same"), with_bom.into(), utf16] {
-            std::fs::write(&file, bytes).unwrap();
-            assert_eq!(Secret::from_file(file.path()).unwrap().0, "s\u{e9}same");
+    fn a_password_is_the_only_line_of_its_input() {
+        let read = |input: &mut dyn Read| {
+            Secret::read("input".as_ref(), input).map_or_else(|error| error.to_string(), |secret| secret.0)
+        };
+        let utf16 = |unit: fn(u16) -> [u8; 2]| "\u{feff}sésame\r\n".encode_utf16().flat_map(unit).collect();
+        let several = "input has several lines, so it is ambiguous which is the password; remove all others";
+        let empty = "input has no password in its first line";
+        for (bytes, expected) in [
+            (Vec::from("sésame"), "sésame"),
+            ("sésame\n".into(), "sésame"),
+            ("sésame\r".into(), "sésame"),
+            ("\u{feff}sésame\r\n".into(), "sésame"),
+            ("sésame\n\r\n \t\n".into(), "sésame"),
+            (utf16(u16::to_le_bytes), "sésame"),
+            (utf16(u16::to_be_bytes), "sésame"),
+            (" open sésame \n".into(), " open sésame "),
+            ("x".repeat(MAX_BYTES).into(), &"x".repeat(MAX_BYTES)),
+            ("sésame\n\n# a comment".into(), several),
+            ("open\rsésame".into(), several),
+            ("".into(), empty),
+            ("\nsésame".into(), empty),
+            (b"s\xe9same".into(), "input is not valid UTF-8 or UTF-16 text"),
+        ] {
+            assert_eq!(read(&mut &bytes[..]), expected, "{bytes:?}");
         }
+        assert!(read(&mut io::repeat(b'x')).starts_with("input has more than 4096 bytes"));
     }
 }

@@ -35,11 +35,13 @@ fn invalid_settings_are_named_and_create_no_directory() {
 #[test]
 fn only_the_nodes_own_ports_need_a_password_or_the_opt_out() {
     let cluster = Cluster::new("locks");
+    fs::write(cluster.path("password"), "secret\n").unwrap();
     let open = "peer = '0.0.0.0:1'\nhttp = '0.0.0.0:2'";
     for (settings, code, expected) in [
         ("listen = '0.0.0.0:3'".to_owned(), 0, "is valid"),
         (open.to_owned(), 2, "--http 0.0.0.0:2, the peer port 0.0.0.0:1"),
-        (format!("{open}\npassword-file = 'locks.toml'"), 0, "is valid"),
+        (format!("{open}\npassword-file = 'password'"), 0, "is valid"),
+        (format!("{open}\npassword-file = 'locks.toml'"), 2, "locks.toml has several lines"),
         (format!("{open}\nallow-unauthenticated-access = true"), 0, "is valid"),
     ] {
         fs::write(cluster.path("locks.toml"), format!("id = 1\ncluster = '1=127.0.0.1:1'\n{settings}"))
@@ -124,8 +126,9 @@ fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
     );
     cluster.expect(&format!("leader --endpoints {http}"), 1, "speaks TLS only");
     cluster.expect(&format!("leader --endpoints {http} --tls-ca ca.crt"), 1, "LEDGER_PASSWORD");
+    fs::write(cluster.path("wrong"), "open").unwrap();
     cluster.expect(
-        &format!("status --endpoints {http} --tls-ca ca.crt --password-file ca.crt"),
+        &format!("status --endpoints {http} --tls-ca ca.crt --password-file wrong"),
         1,
         "wrong password",
     );
