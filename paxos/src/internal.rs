@@ -6,6 +6,7 @@ pub use bytes::Bytes;
 pub use crate::support::{SmallMap, SmallSet};
 #[cfg(feature = "runtime")]
 pub use crate::{
+    cluster::version::LibraryVersions,
     node::ext::{GroupExt, NodeExt, distort_monotonic_clock, is_clock_paused},
     sessions::batcher::{Batcher, Link, Outcomes, Submitted},
     support::tasks,

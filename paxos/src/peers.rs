@@ -232,11 +232,9 @@ impl Peers {
 
     /// Stores the announcement that came with `beat`, if any. Call this right after [`heard`](Self::heard).
     pub fn announced(&mut self, from: NodeId, beat: Beat, announcement: Option<Announcement>, now: Time) {
-        let Some(peer) = self.watched.get_mut(&from) else {
-            return;
-        };
-        // Skip a reordered heartbeat, which `heard` has ignored.
-        if peer.last.is_some_and(|(last, _)| last == beat) {
+        if self.is_latest(from, beat)
+            && let Some(peer) = self.watched.get_mut(&from)
+        {
             peer.is_current = true;
             if let Some(Announcement { clock_millis, facts: metadata }) = announcement {
                 let clock = WallClock::new(clock_millis, now, round_trip(beat, self.incarnation, now));
@@ -244,6 +242,11 @@ impl Peers {
                 peer.announced = Some((metadata, before.map_or(clock, |before| before.and_then(clock))));
             }
         }
+    }
+
+    /// Whether `beat` is the latest one of a monitored peer, unlike one that was reordered.
+    pub(crate) fn is_latest(&self, from: NodeId, beat: Beat) -> bool {
+        self.watched.get(&from).and_then(|peer| peer.last).is_some_and(|(last, _)| last == beat)
     }
 
     /// Notes that the connection to a peer broke. It may reconnect running another release.

@@ -231,28 +231,16 @@ fn the_size_of_a_value_is_the_same_with_and_without_an_empty_field() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn a_new_version_limits_reads_unless_a_member_runs_0_2_6() {
-    for (announcement, magic) in
-        [(&b"PSVC\x01\0\0\0\x01\x01"[..], b"PSVF"), (b"PSVC\x01\0\0\0\x01\x01\x01", b"PSVL")]
-    {
-        let root = tempfile::tempdir().unwrap();
-        let network = Network::new();
-        let nodes = [node(&network, 1).await, node(&network, 2).await];
-        nodes[1].announce(announcement).unwrap();
-        members(2).start(&nodes[1], GROUP, open::<1>(&root)).await.unwrap();
-        let replica = Replica::start(&nodes[0], GROUP, members(2), open::<1>(&root)).await.unwrap();
-        // Only a `Replica` raises the version.
-        while *replica.version().borrow() == 0 {
-            let _ = replica.group().transfer_leadership(NodeId(1)).await;
-            sleep(Duration::from_millis(100)).await;
-        }
-        let stale = paxos::Read::Stale { at_least: paxos::Slot::ZERO };
-        let frozen = replica.group().inspect(stale, |machine: &State<1>| machine.snapshot().unwrap());
-        let mut bytes = Vec::new();
-        frozen.await.unwrap().write_to(&mut bytes).unwrap();
-        assert_eq!(bytes[..4], *magic);
-    }
+async fn the_first_version_of_a_new_group_limits_reads() {
+    let root = tempfile::tempdir().unwrap();
+    let node = node(&Network::new(), 1).await;
+    let replica = Replica::start(&node, GROUP, members(1), open::<1>(&root)).await.unwrap();
+    replica.version().wait_for(|version| *version > 0).await.unwrap();
+    let stale = paxos::Read::Stale { at_least: paxos::Slot::ZERO };
+    let frozen = replica.group().inspect(stale, |machine: &State<1>| machine.snapshot().unwrap());
+    let mut bytes = Vec::new();
+    frozen.await.unwrap().write_to(&mut bytes).unwrap();
+    assert_eq!(bytes[..4], *b"PSVL");
 }
 
 #[tokio::test]

@@ -83,12 +83,6 @@ impl FromIterator<usize> for GroupSet {
 }
 
 impl Announcement {
-    /// Whether only a release before 0.2.6 announces `bytes`. That one has version 8, also with `--hold-level`. A witness
-    /// announces JSON, and a node that is starting nothing.
-    pub(crate) fn is_from_old_release(bytes: &[u8]) -> bool {
-        bytes.starts_with(b"level=") && Self::parse(bytes).version < ClusterVersion::V8
-    }
-
     /// Parses what [`Display`](fmt::Display) wrote in any release.
     pub(crate) fn parse(bytes: &[u8]) -> Self {
         let mut parsed = Self::default();
@@ -140,16 +134,6 @@ impl fmt::Display for Announcement {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_version_below_that_of_0_2_6_is_refused() {
-        for old in ["level=3", "level=4 short", "level=5 hold", "level=7 memory=1 listens"] {
-            assert!(Announcement::is_from_old_release(old.as_bytes()), "{old}");
-        }
-        for other in ["level=8", "level=8 hold", "level=9", "level=10", "", r#"{"alarms":["a level=1 b"]}"#] {
-            assert!(!Announcement::is_from_old_release(other.as_bytes()), "{other}");
-        }
-    }
 
     #[test]
     fn announcements_round_trip_and_unknown_words_are_skipped() {

@@ -7,11 +7,7 @@ use std::{
 };
 
 use kvstore_engine::ClusterVersion;
-use paxos::{
-    Node, NodeId,
-    internal::{NodeExt as _, SmallMap},
-    node::ClusterClock,
-};
+use paxos::{Node, NodeId, internal::SmallMap, node::ClusterClock};
 use tokio::time::sleep;
 
 use super::{announcement::Announcement, load::Load, replicas::Replicas, view::View};
@@ -35,7 +31,6 @@ impl Peers {
 
     pub(crate) fn attach(&self, node: Weak<Node>) {
         if let Some(node) = node.upgrade() {
-            node.refuse_old_announcements(Announcement::is_from_old_release);
             let _ = self.clock.set(node.clock());
         }
         let _ = self.node.set(node);

@@ -244,6 +244,33 @@ fn types_in_both_releases(storage: &str) {
     end(&cluster, load);
 }
 
+#[cfg(feature = "wal")]
+#[test]
+fn the_library_version_waits_for_a_node_of_the_last_release_even_while_it_is_down() {
+    let Some(released) = released() else { return };
+    let current = Path::new(program());
+    let mut cluster = Mixed::start(&released, "wal");
+    let expect = |cluster: &Mixed, version: u16, obstacle: Option<&str>| {
+        eventually(&format!("library version {version}: {obstacle:?}"), || {
+            let group = &cluster.status(1)?["groups"][0];
+            let is_right =
+                group["library_version"] == version && group["library_obstacle"].as_str() == obstacle;
+            if is_right { Ok(()) } else { Err(group.to_string()) }
+        });
+    };
+    (1..=2).for_each(|node| cluster.replace(node, current, &[]));
+    expect(&cluster, 1, Some("node 3 runs an older release"));
+    cluster.kill(3);
+    cluster.stop(1);
+    cluster.run(1, current, &[]);
+    expect(&cluster, 1, Some("node 3 has not stated its version"));
+    cluster.run(3, current, &[]);
+    expect(&cluster, 2, None);
+    cluster.replace(3, &released, &[]);
+    expect(&cluster, 1, Some("node 3 runs an older release"));
+    assert_eq!([1, 2, 3].map(|node| cluster.malformed_frames(node)).concat(), "");
+}
+
 /// The transfers span many messages.
 #[cfg(feature = "wal")]
 #[test]

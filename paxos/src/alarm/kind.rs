@@ -136,7 +136,7 @@ kinds! {
     HandshakeFails = "handshake_fails", Critical;
     /// A peer and this node have no password in common.
     PasswordDiffers = "password_differs", Critical;
-    /// A peer runs a release before 0.2.6, and is refused.
+    /// A peer runs a release before 0.3.0, and is refused.
     PeerTooOld = "peer_too_old", Critical;
     /// The peer port accepts an earlier password, or none, until every member has the current one.
     PeerPortOpen = "peer_port_open", Warning;

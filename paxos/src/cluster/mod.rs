@@ -3,3 +3,4 @@
 pub(crate) mod clock;
 pub(crate) mod identity;
 pub(crate) mod relay;
+pub(crate) mod version;

@@ -16,7 +16,6 @@ mod record;
 mod relation;
 mod rounds;
 mod scans;
-mod seekers;
 mod vote;
 
 use std::{boxed::Box, collections::VecDeque, string::String, time::Duration, vec::Vec};
@@ -30,7 +29,6 @@ pub(super) use self::{
 use self::{
     relation::{Coverage, Relation, is_same_release},
     rounds::{MAX_ROUNDS, Rounds, Verdict},
-    seekers::Seekers,
     vote::{History, MIN_WAIT, Tally, WAIT_FACTOR},
 };
 use super::{
@@ -64,7 +62,6 @@ const MIN_SILENCE: Duration = Duration::from_secs(30);
 
 pub(super) struct Audit {
     rounds: Rounds,
-    seekers: Seekers,
     record: DigestRecord,
     /// Set from the freeze of a digest until its result.
     computation: Option<CancelOnDrop>,
@@ -139,7 +136,6 @@ impl Audit {
     pub(super) const fn new(own: NodeId, is_empty: bool, record: DigestRecord, now: Time) -> Self {
         Self {
             rounds: Rounds::new(own, History::new(is_empty), now),
-            seekers: Seekers::NONE,
             record,
             computation: None,
             compared: Slot::ZERO,
@@ -320,17 +316,12 @@ impl Audit {
                 }
             }
             AuditMessage::Start(round) => self.on_start(cx, round),
-            AuditMessage::PlainReport { .. } => {}
             AuditMessage::Extension(extension) => match *extension {
-                Extension::Report(round, report) => {
-                    let report = self.seekers.annotate(cx.now, node, report);
-                    return self.on_report(cx, round, from, report);
-                }
+                Extension::Report(round, report) => return self.on_report(cx, round, from, report),
                 Extension::RequestFull => self.rounds.scans.request(),
                 Extension::Inquire(inquiry) => self.note_inquiry(cx, node, inquiry),
                 Extension::Listed(listed) => cx.io.notify(Notice::Listed(node, listed)),
-                Extension::Seek { .. } => self.seekers.note(cx.now, node),
-                Extension::Condition { .. } | Extension::Standing { .. } => {}
+                Extension::Seek { .. } | Extension::Condition { .. } | Extension::Standing { .. } => {}
             },
         }
         None
@@ -449,7 +440,7 @@ impl Audit {
             }
             _ if is_withheld => {}
             Ok(Some((report, digests))) => {
-                let report = self.rounds.history.sign(round, report).or_status(status(&cx.group.health));
+                let report = self.rounds.history.sign(round, report).with_status(status(&cx.group.health));
                 let report = report.with_succession(cx.group.succession);
                 cx.group.metrics.digests.increment();
                 self.own = Some(digests);
@@ -545,7 +536,7 @@ impl Audit {
         let is_needed = tally.allies().any(|ally| has_reported || tally.is_contested(ally));
         if is_needed && is_comparable && !cx.group.health.has(Cause::Withheld) {
             own.is_sent = true;
-            let report = History::default().sign(round, own.report).or_status(status(&cx.group.health));
+            let report = History::default().sign(round, own.report).with_status(status(&cx.group.health));
             broadcast(cx, Extension::Report(round, report).into());
         }
     }

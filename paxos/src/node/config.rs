@@ -71,6 +71,10 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// How often the scrub reads everything. If a pass takes longer, the next one starts when it ends.
     pub scrub_interval: Duration,
+    /// Keeps a rollback to the previous release possible. While any member has this set, its groups use no new
+    /// message or log entry of the library, and activate no new [`VERSION`](crate::typed::Service::VERSION) of a
+    /// service.
+    pub holds_rollback: bool,
     /// The seed for all replicas' randomized election timeouts. `None` picks a random seed.
     pub seed: Option<u64>,
 }
@@ -97,6 +101,7 @@ impl Default for Config {
             max_snapshot_bytes_per_second: 64 << 20,
             scrub_bytes_per_second: 1 << 20,
             scrub_interval: Duration::from_hours(1),
+            holds_rollback: false,
             seed: None,
         }
     }

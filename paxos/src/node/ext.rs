@@ -24,6 +24,7 @@ use super::{
     schedule::Record,
 };
 use crate::{
+    cluster::version::LibraryVersions,
     core::Handover,
     error::ReadError,
     host::{self, GroupStatus, InSync, Inspection, Read},
@@ -177,8 +178,8 @@ impl GroupExt for Group {
 
 /// What a server needs from a [`Node`].
 pub trait NodeExt {
-    /// Refuses the peers whose announcement shows a release before 0.2.6. Only the first call counts.
-    fn refuse_old_announcements(&self, is_old: fn(&[u8]) -> bool);
+    /// The library versions of the members of one of this node's groups.
+    fn library_versions(&self, group: &Group) -> LibraryVersions;
 
     /// Adds the requests for maintenance that an earlier process has stored, and returns those to store now.
     fn merge_maintenance(&self, stored: Vec<Record>) -> Vec<Record>;
@@ -191,8 +192,9 @@ pub trait NodeExt {
 }
 
 impl NodeExt for Node {
-    fn refuse_old_announcements(&self, is_old: fn(&[u8]) -> bool) {
-        self.environment.liveness.old_peers.is_old_announcement.get_or_init(|| is_old);
+    fn library_versions(&self, group: &Group) -> LibraryVersions {
+        let members = group.membership().borrow().clone();
+        self.environment.liveness.library_versions(group.node(), &members)
     }
 
     fn merge_maintenance(&self, stored: Vec<Record>) -> Vec<Record> {

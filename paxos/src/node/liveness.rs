@@ -32,12 +32,13 @@ use crate::{
         clock,
         identity::{Contacts, Sighting, Stranger},
         relay::{self, Arrival},
+        version::{LibraryVersions, Statement},
     },
     host,
     peers::{self, Announcement, Beat, Change, Peers},
     support::{SmallMap, unwind::lock},
     transport::Transport,
-    types::{Identity, Incarnation, NodeId, StorageId},
+    types::{Identity, Incarnation, Membership, NodeId, StorageId},
     wire::{Frame, Outgoing, Prefix, WireError},
 };
 
@@ -104,6 +105,9 @@ pub(crate) struct Liveness {
     peers: Mutex<Peers>,
     contacts: Mutex<Contacts>,
     pub(super) old_peers: OldPeers,
+    pub(super) statement: Statement,
+    /// What each peer has last stated. Unlike its announcement, this outlasts the peer's process.
+    stated: Mutex<SmallMap<NodeId, Statement>>,
     relays: Arc<SharedRelays>,
     alarms: Arc<Alarms>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
@@ -118,7 +122,7 @@ pub(crate) struct Liveness {
     /// The peers that have reported a stalled disk, each with the time until which that counts.
     pub(super) stalled: Mutex<SmallMap<NodeId, tokio::time::Instant>>,
     /// With placement, the membership of the home group, which lists all nodes.
-    pub(crate) cluster: std::sync::OnceLock<tokio::sync::watch::Receiver<crate::Membership>>,
+    pub(crate) cluster: std::sync::OnceLock<tokio::sync::watch::Receiver<Membership>>,
     /// With placement, this node's replica of the home group.
     pub(super) home: std::sync::OnceLock<std::sync::Weak<Shared>>,
 }
@@ -142,6 +146,8 @@ impl Liveness {
             routes,
             contacts: Mutex::new(Contacts::new(&config.replica, incarnation)),
             old_peers: OldPeers::default(),
+            statement: Statement::own(config.holds_rollback),
+            stated: Mutex::default(),
             relays,
             alarms,
             addresses: Mutex::default(),
@@ -160,7 +166,20 @@ impl Liveness {
     pub(super) fn watch(&self, addresses: BTreeMap<NodeId, String>) {
         lock(&self.peers).watch(addresses.keys().copied(), self.time.monotonic());
         lock(&self.witnesses).retain(|node| addresses.contains_key(node));
+        lock(&self.stated).retain(|node, _| addresses.contains_key(node));
         *lock(&self.addresses) = addresses;
+    }
+
+    /// The versions of a group's `members`, as the node `own` knows them. With placement all nodes count, because any of
+    /// them may receive a replica.
+    pub(crate) fn library_versions(&self, own: NodeId, members: &Membership) -> LibraryVersions {
+        let mut nodes: Vec<NodeId> = members.members.iter().map(|member| member.node).collect();
+        if let Some(cluster) = self.cluster.get().filter(|_| !nodes.is_empty()) {
+            nodes.extend(cluster.borrow().members.iter().map(|member| member.node));
+        }
+        let stated = lock(&self.stated);
+        let of = |node| if node == own { Some(self.statement) } else { stated.get(&node).copied() };
+        LibraryVersions { members: nodes.into_iter().map(|node| (node, of(node))).collect() }
     }
 
     /// Whether to accept frames from this disk that no group screens.
@@ -197,13 +216,12 @@ impl Liveness {
 
     /// Handles an incoming beat. Returns a beat to send back, if one is due.
     pub(super) fn heard(&self, frame: Frame<'_>) -> Result<Option<Beat>, WireError> {
-        let Prefix { from, storage, .. } = frame.prefix();
+        let Prefix { from, storage, group: statement, .. } = frame.prefix();
         let beat = frame.beat()?;
         let announcement = frame.announcement()?;
         let mut peers = lock(&self.peers);
         let now = self.clock.now();
-        let metadata = announcement.as_ref().map_or(&[][..], |announcement| &announcement.facts);
-        if self.old_peers.heard((from, storage), beat.incarnation, metadata, now) {
+        if self.old_peers.heard((from, storage), beat, announcement.is_some(), now) {
             return Ok(None);
         }
         let heard =
@@ -221,17 +239,12 @@ impl Liveness {
         }
         let now = self.time.monotonic();
         let changes = peers.heard(from, beat, now);
+        if peers.is_latest(from, beat) {
+            lock(&self.stated).insert(from, Statement::decode(statement));
+        }
         peers.announced(from, beat, announcement, now);
         self.notify(changes);
         Ok(heard.echo)
-    }
-
-    /// Refuses the process that has sent this peer's last heartbeat.
-    pub(super) fn refuse_as_old(&self, (node, storage): (NodeId, StorageId)) {
-        let health = lock(&self.peers).health(self.time.monotonic());
-        if let Some(incarnation) = health.get(&node).and_then(|peer| peer.incarnation) {
-            self.old_peers.refuse((node, storage), incarnation, self.clock.now());
-        }
     }
 
     pub(super) fn heard_time(&self, frame: Frame<'_>) -> Result<(), WireError> {
@@ -371,7 +384,9 @@ impl Liveness {
         // reading.
         let announcement = self.announcement();
         let encode = |(peer, beat)| {
-            Some((peer, Outgoing::encode_announcing_beat(identity, &beat, announcement.clone()).ok()?))
+            let announcement = Some(announcement.clone());
+            let frame = Outgoing::encode_stating_beat(identity, self.statement.encode(), beat, announcement);
+            Some((peer, frame.ok()?))
         };
         let report = self.time.read(clock::Clock::report);
         let times = beats.iter().filter(|(peer, _)| peers.is_current(*peer));

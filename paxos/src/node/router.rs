@@ -77,11 +77,13 @@ impl Router {
     }
 
     /// Returns the local group that a protocol message is for. All other frames are handled or dropped here.
-    fn route(&self, frame: Frame<'_>, is_relayed: bool) -> Option<(Arc<Shared>, Prefix)> {
+    fn route(&self, frame: Frame<'_>) -> Option<(Arc<Shared>, Prefix)> {
         let prefix @ Prefix { from, .. } = frame.prefix();
         if frame.is_beat() {
             let echo = self.well_formed(self.liveness.heard(frame))??;
-            let _ = self.transport.upgrade()?.send(from, &Outgoing::encode_beat(self.identity, &echo).ok()?);
+            let echo =
+                Outgoing::encode_stating_beat(self.identity, self.liveness.statement.encode(), echo, None);
+            let _ = self.transport.upgrade()?.send(from, &echo.ok()?);
         } else if frame.is_peer_message() {
             if let (Some(message), Some(handler)) =
                 (self.well_formed(frame.peer_message()), self.peer_message_handler.get())
@@ -90,13 +92,6 @@ impl Router {
             }
         } else if frame.is_audit() {
             let (group, message) = self.well_formed(frame.audit())?;
-            if message.is_from_old_release() {
-                // A relay can delay a report until its sender has been upgraded.
-                if !is_relayed {
-                    self.liveness.refuse_as_old((from, prefix.storage));
-                }
-                return None;
-            }
             let group = self.routes.get(group)?;
             let reserved = group.inbox.take_now(frame.len())?;
             group.notify(Event::Received(
@@ -133,14 +128,13 @@ impl Router {
         let mut events = Vec::with_capacity(frames.iter().count());
         for mut frame in frames.iter().filter(|frame| self.admits(*frame)) {
             let enclosed;
-            let is_relayed = frame.is_relayed();
-            if is_relayed {
+            if frame.is_relayed() {
                 enclosed = self.unwrap_relayed(frame);
                 let inner = enclosed.iter().flat_map(Frames::iter).next();
                 let Some(inner) = inner.filter(|inner| self.admits(*inner)) else { continue };
                 frame = inner;
             }
-            let Some((group, Prefix { from, storage, .. })) = self.route(frame, is_relayed) else { continue };
+            let Some((group, Prefix { from, storage, .. })) = self.route(frame) else { continue };
             let Some(message) = self.well_formed(frame.message()) else { continue };
             let reserved = if let Some(reserved) = group.inbox.take_now(frame.len()) {
                 Ok(reserved)

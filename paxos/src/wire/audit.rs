@@ -29,8 +29,6 @@ pub(super) const KIND: u8 = 255;
 pub(super) const EXTENSION_KIND: u8 = 250;
 
 const FULL: u64 = 1 << 63;
-/// Marks the cost in a [`PlainReport`](AuditMessage::PlainReport) that only repeats an [`Extension::Report`].
-const DUPLICATE_NANOS: u32 = 999_983;
 
 /// Identifies one comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,13 +58,14 @@ impl Round {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) digest: u64,
-    /// Moves into the basis before the report is sent; see [`is_stable`](Self::is_stable). Release 0.2.6 requires the field.
+    /// Moves into the basis before the report is sent; see [`is_stable`](Self::is_stable). Release 0.3.0 requires the
+    /// field.
     pub(crate) is_stable: bool,
     /// The time taken to compute the digest.
     pub(crate) cost: Duration,
     pub(crate) strict: Strict,
-    /// `None` until the report is signed. A peer that sends none [is too old](AuditMessage::is_from_old_release).
-    #[serde(default)]
+    /// `None` until the report is signed. The field is required, so that no report of an old release is counted.
+    #[serde(deserialize_with = "Option::deserialize")]
     pub(crate) basis: Option<Basis>,
     #[serde(default)]
     pub(crate) rows: Option<RowDigests>,
@@ -80,9 +79,7 @@ pub(crate) struct Basis {
     pub(crate) has_agreed: bool,
     /// The sender's process has applied the whole log.
     pub(crate) is_from_start: bool,
-    /// `None` from release 0.2.6.
-    #[serde(default)]
-    status: Option<Status>,
+    status: Status,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     succession: Option<Succession>,
 }
@@ -99,8 +96,9 @@ pub(crate) enum Succession {
 }
 
 /// What earlier rounds have decided about the sender's state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Status {
+    #[default]
     Undisputed,
     Disputed,
     /// It serves again only if a majority confirms it, or no other voter has a state that serves.
@@ -122,18 +120,14 @@ impl Report {
             is_stable: self.is_stable(),
             has_agreed,
             is_from_start,
-            status: None,
+            status: Status::Undisputed,
             succession: None,
         });
         Self { is_stable: false, basis, ..self }
     }
 
-    /// Sets the status, unless the report has one.
-    pub(crate) fn or_status(self, status: Status) -> Self {
-        Self {
-            basis: self.basis.map(|basis| Basis { status: basis.status.or(Some(status)), ..basis }),
-            ..self
-        }
+    pub(crate) fn with_status(self, status: Status) -> Self {
+        Self { basis: self.basis.map(|basis| Basis { status, ..basis }), ..self }
     }
 
     pub(crate) fn with_succession(self, succession: Option<Succession>) -> Self {
@@ -145,7 +139,7 @@ impl Report {
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.basis.and_then(|basis| basis.status).unwrap_or(Status::Undisputed)
+        self.basis.unwrap_or_default().status
     }
 
     /// Whether every release computes this digest for the same state.
@@ -202,10 +196,8 @@ pub(crate) enum Extension {
     Seek {
         needs: Slot,
         /// A peer whose log ends earlier could catch up only from the sender's state.
-        #[serde(default)]
         trimmed: Slot,
-        /// The peer whose state an operator has told the sender to take. Releases up to 0.2.6 ignore it.
-        #[serde(default)]
+        /// The peer whose state an operator has told the sender to take.
         chosen: Option<NodeId>,
     },
     /// The answer to `Seek`.
@@ -233,28 +225,8 @@ pub(crate) enum AuditMessage {
     },
     /// The leader asks all members for their digests.
     Start(Round),
-    /// What is read of a report of type 2, which is otherwise ignored. Release 0.2.6 sends one after each of its reports.
-    PlainReport {
-        cost: Duration,
-    },
     Extension(Box<Extension>),
 }
-
-impl AuditMessage {
-    /// Whether only a release before 0.2.6 sends this.
-    pub(crate) fn is_from_old_release(&self) -> bool {
-        match self {
-            Self::PlainReport { cost } => cost.subsec_nanos() % 1_000_000 != DUPLICATE_NANOS,
-            Self::Extension(extension) => {
-                matches!(**extension, Extension::Report(_, Report { basis: None, .. }))
-            }
-            Self::Request { .. } | Self::Start(_) => false,
-        }
-    }
-}
-
-/// The slot, the nonce, the digest, and whether that is stable.
-type Ignored = ((u64, u64), (u64, bool));
 
 /// The contents of a frame of this kind.
 pub(super) struct Audit(pub(super) GroupId, pub(super) AuditMessage);
@@ -276,7 +248,6 @@ impl Field for Audit {
             }
             AuditMessage::Request { is_urgent } => (0_u8, is_urgent).put(to),
             AuditMessage::Start(Round { slot, nonce }) => (1_u8, (slot, nonce)).put(to),
-            AuditMessage::PlainReport { cost } => (2_u8, (Ignored::default(), cost)).put(to),
         }
     }
 
@@ -293,7 +264,7 @@ impl Field for Audit {
         let message = match u8::take(from)? {
             0 => AuditMessage::Request { is_urgent: Field::take(from)? },
             1 => AuditMessage::Start(round(Field::take(from)?)),
-            2 => AuditMessage::PlainReport { cost: <(Ignored, Duration)>::take(from)?.1 },
+            // Type 2 was a report, and must not be reused.
             _ => return from.refuse("unknown audit type"),
         };
         Some(Self(group, message))
@@ -321,7 +292,7 @@ mod tests {
     use crate::types::{ClusterId, StorageId};
 
     #[test]
-    fn audit_messages_round_trip_and_only_a_report_shows_an_old_release() {
+    fn audit_messages_round_trip() {
         let sender = Identity { cluster: ClusterId(1), node: NodeId(2), storage: StorageId(3) };
         let round = Round { slot: Slot(5), nonce: 6 };
         let report = Report {
@@ -332,41 +303,15 @@ mod tests {
             basis: None,
             rows: None,
         };
-        let request = AuditMessage::Request { is_urgent: true };
-        for (message, is_old) in [
-            (request, false),
-            (AuditMessage::Start(round), false),
-            (AuditMessage::PlainReport { cost: Duration::new(1, 8_999_983) }, false),
-            (Extension::Report(round, report.with_basis(true, false)).into(), false),
-            (AuditMessage::PlainReport { cost: report.cost }, true),
-            (Extension::Report(round, report).into(), true),
+        for message in [
+            AuditMessage::Request { is_urgent: true },
+            AuditMessage::Start(round),
+            Extension::Report(round, report.with_basis(true, false)).into(),
         ] {
-            assert_eq!(message.is_from_old_release(), is_old, "{message:?}");
             let frames = Outgoing::encode_audit(sender, GroupId(4), message.clone()).unwrap().to_frames();
             let frame = frames.iter().next().unwrap();
             assert!(frame.is_audit() && !frame.is_beat() && !frame.is_peer_message());
             assert_eq!((frame.prefix().group, frame.audit()), (NO_GROUP, Ok((GroupId(4), message))));
         }
-    }
-
-    #[test]
-    fn a_report_without_the_fields_that_0_2_6_has_added_is_read_and_recognized() {
-        #[derive(Serialize)]
-        struct OldReport {
-            digest: u64,
-            is_stable: bool,
-            cost: Duration,
-            strict: Option<Strict>,
-        }
-        #[derive(Serialize)]
-        enum OldExtension {
-            Report(Round, OldReport),
-        }
-        let strict = Some(Strict { release: 1, digest: 2 });
-        let report = OldReport { digest: 7, is_stable: true, cost: Duration::ZERO, strict };
-        let mut bytes = Vec::new();
-        ciborium::into_writer(&OldExtension::Report(Round { slot: Slot(5), nonce: 6 }, report), &mut bytes)
-            .unwrap();
-        assert!(AuditMessage::Extension(ciborium::from_reader(&bytes[..]).unwrap()).is_from_old_release());
     }
 }

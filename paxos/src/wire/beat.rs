@@ -1,8 +1,7 @@
 //! Beats: heartbeats between nodes rather than replicas. They have their own frame kinds and belong to no
 //! group.
 //!
-//! A beat reuses the prefix's group field to advertise that its sender accepts announcements. Release 0.2.6 sends and
-//! reads none otherwise.
+//! A beat reuses the prefix's group field to state its sender's library version; see `cluster::version`.
 
 use alloc::format;
 
@@ -22,8 +21,8 @@ use crate::{
 const BEAT: u8 = 64;
 const ANNOUNCING_BEAT: u8 = 65;
 
-/// The value of the prefix's group field that advertises support for announcements.
-const TAKES_ANNOUNCEMENTS: GroupId = GroupId(1);
+/// The prefix's group field in a beat that states no version.
+const UNSTATED: GroupId = GroupId(1);
 
 /// The contents of a beat frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +104,7 @@ impl Field for BeatFrame {
 impl Outgoing {
     /// Encodes a beat. Never fails, because a beat is small.
     pub fn encode_beat(sender: Identity, beat: &Beat) -> Result<Self, WireError> {
-        Self::encode_beat_frame(sender, BeatFrame { beat: *beat, announcement: None })
+        Self::encode_stating_beat(sender, UNSTATED, *beat, None)
     }
 
     /// Encodes a beat with an announcement.
@@ -114,13 +113,18 @@ impl Outgoing {
         beat: &Beat,
         announcement: Announcement,
     ) -> Result<Self, WireError> {
-        Self::encode_beat_frame(sender, BeatFrame { beat: *beat, announcement: Some(announcement) })
+        Self::encode_stating_beat(sender, UNSTATED, *beat, Some(announcement))
     }
 
-    fn encode_beat_frame(sender: Identity, contents: BeatFrame) -> Result<Self, WireError> {
+    pub(crate) fn encode_stating_beat(
+        sender: Identity,
+        statement: GroupId,
+        beat: Beat,
+        announcement: Option<Announcement>,
+    ) -> Result<Self, WireError> {
         let Identity { cluster, node: from, storage } = sender;
-        let prefix = Prefix { cluster, from, storage, group: TAKES_ANNOUNCEMENTS };
-        Self::of(&(prefix, contents), Lane::Control)
+        let prefix = Prefix { cluster, from, storage, group: statement };
+        Self::of(&(prefix, BeatFrame { beat, announcement }), Lane::Control)
     }
 }
 
@@ -157,7 +161,6 @@ mod tests {
             let frames = outgoing.unwrap().to_frames();
             let frame = frames.iter().next().unwrap();
             assert!(frame.is_beat() && frame.len() < 128, "{}", frame.len());
-            assert_eq!(frame.prefix().group, GroupId(1), "release 0.2.6 looks for this");
             assert_eq!((frame.prefix().from, frame.beat()), (NodeId(2), Ok(beat(echo))));
             assert_eq!(frame.announcement(), Ok(announcement));
             assert!(matches!(frame.message(), Err(WireError::UnknownKind(BEAT | ANNOUNCING_BEAT))));

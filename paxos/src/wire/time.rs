@@ -11,7 +11,7 @@ use super::{
 use crate::{peers::Beat, types::Identity};
 
 pub(super) const KIND: u8 = 251;
-/// For a time that is not verified, which release 0.2.5 must not follow.
+/// For a time that is not verified.
 pub(super) const ESTIMATE_KIND: u8 = 249;
 
 /// The fields are those of `clock::Clock`. Times are in Unix microseconds.

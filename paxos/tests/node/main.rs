@@ -35,4 +35,5 @@ mod snapshot_stores;
 mod snapshots;
 mod storm;
 mod tombstones;
+mod versions;
 mod witnesses;

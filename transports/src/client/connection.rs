@@ -305,9 +305,6 @@ async fn handshake_with(
     let (mut reader, mut writer) = framed(dial(config, address).await?, STALL_TIMEOUT);
     writer.send(&Hello { cluster: config.cluster, group: config.group }).await?;
     match reader.receive::<Result<Welcome, String>>(0).await? {
-        Ok(Welcome { takes_batches: false, .. }) => {
-            verdict::refused("the node runs a release before 0.2.6: upgrade all nodes to 0.2.6 first")
-        }
         Ok(Welcome { cluster: Some(id), .. }) if *config.reached.get_or_init(|| id) != id => {
             Err(HandshakeError::Refused(
                 "the node belongs to another cluster than before; after a restore, create a new client"

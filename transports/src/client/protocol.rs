@@ -28,7 +28,7 @@ use serde_bytes::ByteBuf;
 /// peeking at one byte identifies a client.
 pub(super) const MAGIC: [u8; 4] = *b"\xC1PxC";
 pub(super) const VERSION: u8 = 1;
-/// The same messages after a [proof](crate::socket::proof), whose prologue is the preamble. Release 0.2.6 refuses it.
+/// The same messages after a [proof](crate::socket::proof), whose prologue is the preamble.
 pub(super) const VERSION_WITH_PROOF: u8 = 2;
 
 /// Each side sends a message at least this often, so that silence means failure.
@@ -52,14 +52,11 @@ pub(super) struct Welcome {
     /// The real id, which differs from that in [`Hello`] if the client used an alias.
     #[serde(default)]
     pub(super) cluster: Option<ClusterId>,
-    /// Always true. Without it, release 0.2.6 sends no [`Request::ProposeAll`], and this one refuses the node as too old.
-    #[serde(default)]
+    /// Always true. Release 0.3.0 refuses a node without it.
     pub(super) takes_batches: bool,
     /// Whether the node accepts [`Request::Watch`], as it does for a `Replica`.
-    #[serde(default)]
     pub(super) takes_watches: bool,
     /// See `Link::keeps_order`. True for a `Replica`.
-    #[serde(default)]
     pub(super) keeps_order: bool,
 }
 
@@ -251,8 +248,7 @@ pub(super) enum Failure {
 const STOPPED: &str = "stopped";
 const READERS_BUSY: &str = "readers-busy";
 const DEFERRED: &str = "deferred";
-/// Release 0.2.6 neither sends nor reads [`DEFERRED`], and recognizes a deferral by this delay. A group never asks for so short
-/// a one.
+/// The delay of the `Overloaded` that stands for a deferral.
 const DEFERRED_DELAY: Duration = Duration::from_millis(4);
 
 /// A [`Reason`] is sent as a string, and its cause in another field.
@@ -303,8 +299,7 @@ impl Failure {
     pub(super) fn with_cause(self, name: Option<&str>) -> Self {
         match (self, name) {
             (Self::Expired, Some(READERS_BUSY)) => Self::ReadersBusy,
-            (Self::Overloaded { .. }, Some(DEFERRED))
-            | (Self::Overloaded { retry_after: DEFERRED_DELAY }, None) => Self::Deferred,
+            (Self::Overloaded { .. }, Some(DEFERRED)) => Self::Deferred,
             (Self::Stopped(why), Some(STOPPED)) => Self::Stopped(why),
             (Self::Stopped(why), name) => {
                 let why = Reason::from_code(name, why);
@@ -403,7 +398,7 @@ mod tests {
         assert!(matches!(Response::all(7, vec![Ok(Bytes::new())], 10)[..], [Response::Done { .. }]));
     }
 
-    /// `Response` as release 0.2.6 declares it.
+    /// `Response` as release 0.3.0 declares it.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     enum Released {
         Done {
@@ -448,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_of_a_read_is_sent_and_received_as_in_0_2_6() {
+    fn the_cause_of_a_read_is_sent_and_received_as_in_0_3_0() {
         use UnavailableCause as Cause;
         let causes = [
             (Cause::Overloaded, "overloaded"),
@@ -481,16 +476,12 @@ mod tests {
     }
 
     #[test]
-    fn a_deferral_differs_from_overload_for_0_2_6_too() {
-        assert_eq!(send(ProposeError::Deferred), released(overloaded(4), Some("deferred")));
-        let overload = ProposeError::Overloaded { retry_after: Duration::from_millis(5) };
-        for (response, error) in [
-            (released(overloaded(4), None), ProposeError::Deferred),
-            (released(overloaded(5), Some("deferred")), ProposeError::Deferred),
-            (released(overloaded(5), None), overload),
-        ] {
-            assert_eq!(receive::<ProposeError>(&response), error);
-        }
+    fn only_its_cause_distinguishes_a_deferral_from_overload() {
+        let deferral = released(overloaded(4), Some("deferred"));
+        assert_eq!(send(ProposeError::Deferred), deferral);
+        assert_eq!(receive::<ProposeError>(&deferral), ProposeError::Deferred);
+        let overload = ProposeError::Overloaded { retry_after: Duration::from_millis(4) };
+        assert_eq!(receive::<ProposeError>(&released(overloaded(4), None)), overload);
     }
 
     #[test]

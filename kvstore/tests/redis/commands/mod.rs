@@ -328,7 +328,7 @@ fn http_reports_node_status(cluster: &Cluster) {
         fields(&status["groups"][0]),
         expected(
             "group is_leader leader ballot standing halted in_sync chosen applied lag snapshot first_slot last_slot damaged \
-             repaired digest hash membership_version members"
+             repaired digest hash membership_version library_version members"
         )
     );
     assert_eq!(

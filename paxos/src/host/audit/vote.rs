@@ -288,7 +288,7 @@ mod tests {
                 _ if text.contains('d') => Status::Disputed,
                 _ => Status::Undisputed,
             };
-            let signed = plain.with_basis(text.contains('+'), text.contains('^')).or_status(status);
+            let signed = plain.with_basis(text.contains('+'), text.contains('^')).with_status(status);
             let succession = match *text.as_bytes() {
                 [.., b'W', slot] => Some(Succession::Waiting(Slot((slot - b'0').into()))),
                 [.., b'S', slot] => Some(Succession::Serving(Slot((slot - b'0').into()))),

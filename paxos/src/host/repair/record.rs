@@ -34,7 +34,7 @@ pub(super) struct Saved {
     suspension: Option<Suspension>,
     is_disputed: bool,
     pub(super) replaced: Option<Replaced>,
-    /// Releases up to 0.2.6 ignore this and `needs`, and serve unless the state is outvoted.
+    /// Releases up to 0.2.6 stored neither this nor `needs`.
     trust: Option<SavedTrust>,
     needs: Depth,
 }
@@ -309,10 +309,8 @@ mod tests {
     }
 
     #[test]
-    fn a_dispute_outlasts_an_upgrade_and_a_rollback() {
+    fn a_dispute_outlasts_an_upgrade() {
         let disputed = WithoutTrust { is_disputed: true, ..WithoutTrust::default() };
-        let saved = Saved::new(&Trust::Disputed { needs: Depth::Digest }, None, None);
-        assert_eq!(decode::<WithoutTrust>(&encode(&saved)).as_ref(), Some(&disputed));
         assert!(Saved::decode(&encode(&disputed)).unwrap().trust().has_differed());
 
         let suspension = Some(Suspension { why: "it differed".into(), needs_full: true });
@@ -321,17 +319,10 @@ mod tests {
     }
 
     #[test]
-    fn release_0_2_6_replaces_only_a_state_that_this_one_would() {
-        let Released { why, donors, is_set_aside } = released();
+    fn a_restart_keeps_a_finding() {
         let copy = Some(Aside { slot: Slot(7), is_second: true });
-        let finding = Finding { why, donors, is_set_aside, ground: Some(Ground::Difference), copy };
-        let suspension = Some(Suspension { why: "it differs".into(), needs_full: true });
-        let proved =
-            Saved { finding: Some(finding), replaced: Some(Replaced::default()), ..Saved::default() };
-        let suspended = Saved { suspension, is_disputed: true, ..Saved::default() };
-        for (saved, expected) in [(proved, Some(released())), (suspended, None)] {
-            assert_eq!(decode::<Option<Released>>(&encode(&saved)).flatten(), expected);
-            assert_eq!(Saved::decode(&encode(&saved)), Some(saved));
-        }
+        let finding = Finding { ground: Some(Ground::Difference), copy, ..Finding::default() };
+        let saved = Saved::new(&Trust::Confirmed, Some(finding), Some(Replaced::default()));
+        assert_eq!(Saved::decode(&encode(&saved)), Some(saved));
     }
 }

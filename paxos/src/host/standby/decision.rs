@@ -88,8 +88,7 @@ impl Situation<'_> {
 
     fn confirm(&self, term: Slot) -> Decision {
         let own = self.interpreter;
-        // A leader of release 0.2.4 starts no full round.
-        let is_final = |it: &Match| it.round.is_full() || !it.is_same_release || self.is_leader_silent();
+        let is_final = |it: &Match| it.round.is_full() || !it.is_same_release;
         if let Some(it) = self.matches.iter().find(|it| it.proves(own) || self.is_disputed) {
             Decision::Propose(Command::Confirm { compared: it.round.slot, term, token: own.token })
         } else if self.matches.is_empty() || self.matches.iter().any(|it| it.is_equal && !is_final(it)) {

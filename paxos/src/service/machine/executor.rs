@@ -37,7 +37,7 @@ pub trait Executor: StateMachine + Any {
     fn release_replies(&mut self, _: &[(Slot, ProposalId)]) {}
 
     /// Whether it refuses a call that [reads too much](Call::limits_reads). That changes what a command does, so it begins with the
-    /// first new version of the service that no node of release 0.2.6 takes part in.
+    /// next version of the service.
     fn can_limit_reads(&self) -> bool {
         false
     }

@@ -36,7 +36,7 @@ impl Record {
 pub(crate) struct Page {
     pub(crate) start: Mark,
     pub(crate) records: Vec<Record>,
-    /// How many records of the last slot did not fit. Release 0.2.6 does not say.
+    /// How many records of the last slot did not fit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) omitted: Option<usize>,
 }

@@ -45,8 +45,6 @@ pub(crate) struct Published {
     /// Wakes the timer's task after commands.
     pub(crate) applied: Notify,
     pub(crate) has_skipped_timer: AtomicBool,
-    /// Whether the log has had a command of a pipeline, which has ruled out release 0.2.6.
-    pub(crate) has_pipelines: AtomicBool,
     pub(crate) timer_runs: TimerRuns,
     /// A restore replaces the table, and with it this.
     pub(crate) key_usage: Mutex<Arc<Mutex<Usage>>>,

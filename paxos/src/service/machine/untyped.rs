@@ -423,7 +423,6 @@ impl Untyped {
 
     fn install(&mut self, state: State) {
         self.state = state;
-        self.published.has_pipelines.store(self.pipelines.digest() != 0, Relaxed);
         self.published.set_state(state);
         self.version.send_if_modified(|version| core::mem::replace(version, state.version) != state.version);
         self.applied.send_replace(self.ledger.applied());

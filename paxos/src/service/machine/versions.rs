@@ -5,39 +5,18 @@ use std::{format, string::String, vec::Vec};
 use bytes::Bytes;
 
 use crate::{
+    cluster::version::LibraryVersions,
     node::PeerHealth,
     support::SmallMap,
-    types::{Member, Membership, NodeId},
+    types::{Membership, NodeId},
 };
 
 const MAGIC: &[u8] = b"PSVC";
-/// Follows the version. Release 0.2.6 takes the first byte for support of idempotency keys, and the second for support of
-/// corrections of the time.
-const CAPABILITIES: &[u8] = &[1, 1];
-/// Follows those since release 0.3.0.
-const HAS_PIPELINES: &[u8] = &[1];
+/// Follows the version. Without it, release 0.3.0 refuses the node, or all pipelines.
+const CAPABILITIES: &[u8] = &[1, 1, 1];
 
 pub(crate) fn announcement(version: u32) -> Bytes {
-    [MAGIC, &version.to_le_bytes(), CAPABILITIES, HAS_PIPELINES].concat().into()
-}
-
-/// Whether only a release before 0.2.6 announces `metadata`. A witness, or a node in plain `Sessions`, has no [`MAGIC`].
-pub(crate) fn is_from_old_release(metadata: &[u8]) -> bool {
-    let rest = metadata.strip_prefix(MAGIC);
-    rest.is_some_and(|rest| rest.len() < size_of::<u32>() + CAPABILITIES.len())
-}
-
-/// Whether the voters that are known to run the service, or are witnesses, form a quorum.
-pub(crate) fn has_quorum_of_services(own: NodeId, members: &Membership, peers: &[PeerHealth]) -> bool {
-    let runs_service = |node| {
-        peers.iter().any(|peer| peer.node == node && peer.announced.as_deref().and_then(announced).is_some())
-    };
-    members.is_quorum(|voter: &Member| voter.node == own || voter.is_witness() || runs_service(voter.node))
-}
-
-/// Whether the node that announces `metadata` would halt at a command of a pipeline.
-pub(crate) fn lacks_pipelines(metadata: &[u8]) -> bool {
-    metadata.strip_prefix(MAGIC).is_some_and(|rest| rest.len() <= size_of::<u32>() + CAPABILITIES.len())
+    [MAGIC, &version.to_le_bytes(), CAPABILITIES].concat().into()
 }
 
 /// Later releases may append fields.
@@ -51,6 +30,8 @@ pub(crate) struct Versions {
     members: SmallMap<NodeId, Option<u32>>,
     /// All nodes of a sharded cluster, because any of them may receive a replica.
     cluster: SmallMap<NodeId, Option<u32>>,
+    /// Those of either that hold a rollback open.
+    holding: Vec<NodeId>,
 }
 
 impl Versions {
@@ -68,22 +49,29 @@ impl Versions {
             );
         // Until it knows the members, a node must assume that they are older.
         let own_version = (!members.members.is_empty()).then_some(own_version);
-        Self { members: counted.chain([(own, own_version)]).collect(), cluster: SmallMap::new() }
+        let members = counted.chain([(own, own_version)]).collect();
+        Self { members, cluster: SmallMap::new(), holding: Vec::new() }
     }
 
     pub(crate) fn within(self, cluster: Self) -> Self {
         Self { cluster: cluster.members, ..self }
     }
 
+    pub(crate) fn with_holds(self, stated: &LibraryVersions) -> Self {
+        Self { holding: self.all().into_keys().filter(|node| stated.holds_rollback(*node)).collect(), ..self }
+    }
+
     fn all(&self) -> SmallMap<NodeId, Option<u32>> {
         self.cluster.iter().chain(&self.members).map(|(node, version)| (*node, *version)).collect()
     }
 
-    /// The newest version that all members are known to support.
+    /// The newest version that all members are known to support and to permit.
     pub(crate) fn common(&self) -> u32 {
         let members = self.members.values().map(|version| version.unwrap_or(0));
         // Every node of a sharded service has version 1, so one that is down need not keep it from a new group.
-        members.chain(self.cluster.values().map(|version| version.unwrap_or(1))).min().unwrap_or(0)
+        let cluster = self.cluster.values().map(|version| version.unwrap_or(1));
+        // A hold permits version 1, which a new group needs and every program has.
+        members.chain(cluster).chain(self.holding.first().map(|_| 1)).min().unwrap_or(0)
     }
 
     /// Whether a member has announced a version below `needed`.
@@ -99,14 +87,21 @@ impl Versions {
     /// Names the members that prevent version `needed`.
     pub(crate) fn explain(&self, needed: u32) -> String {
         let obstacle = |(node, version): (&NodeId, &Option<u32>)| match version {
+            _ if needed > 1 && self.holding.contains(node) => {
+                Some(format!("node {node} holds a rollback open (--hold-level)"))
+            }
             Some(version) if *version >= needed => None,
             Some(version) => Some(format!("node {node} runs version {version}")),
             None => Some(format!("node {node} is unreachable or announces no version")),
         };
         let obstacles: Vec<String> = self.all().iter().filter_map(obstacle).collect();
+        let advice = if self.holding.is_empty() {
+            "upgrade or remove such nodes"
+        } else {
+            "run the new program on all nodes, without the hold"
+        };
         format!(
-            "the command needs version {needed} of the service on all members, but {}; upgrade or remove such \
-             nodes",
+            "the command needs version {needed} of the service on all members, but {}; {advice}",
             obstacles.join(", and ")
         )
     }

@@ -11,11 +11,11 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     error::ProposeError,
-    node::{ClusterClock, Group, Liveness, Moment, PeerHealth},
+    node::{ClusterClock, Group, Liveness, Moment},
     service::machine::{
         format::{Uptime, limiting_raise_after, raise_after},
         published::Published,
-        versions::{self, Versions},
+        versions::Versions,
     },
     support::unwind::lock,
     types::{Ballot, Membership},
@@ -63,19 +63,13 @@ impl Gate {
                 && let Some(now_ms) = self.time_ms()
                 && let uptime = Uptime::Exactly(self.uptime_ms(now_ms))
                 && let time_ms = self.published.state().time_of_raise(now_ms)
-                && let raise = if self.may_limit_reads() { limiting_raise_after } else { raise_after }
+                && let raise = if self.can_limit_reads { limiting_raise_after } else { raise_after }
                 && self.group.propose_urgently(raise(uptime, version, time_ms)).await.is_ok()
             {
                 let group = self.group.id();
                 tracing::info!(%group, version, "raised the service's version: older nodes can no longer join");
             }
         }
-    }
-
-    /// Release 0.2.6, which is the one without pipelines, halts at the raise that limits reads.
-    fn may_limit_reads(&self) -> bool {
-        let is_older = |peer: &PeerHealth| peer.announced.as_deref().is_some_and(versions::lacks_pipelines);
-        self.can_limit_reads && !self.liveness.health().iter().any(is_older)
     }
 
     /// The newest version that all nodes support, including those that have joined a sharded cluster while this one was away.
@@ -107,11 +101,14 @@ impl Gate {
     pub(super) fn versions(&self) -> Versions {
         let own = (self.group.node(), self.own_version);
         let peers = self.liveness.health_since_connected();
-        let members = Versions::of(own, &self.membership.borrow(), &peers);
-        match self.liveness.cluster.get() {
+        let membership = self.membership.borrow().clone();
+        let members = Versions::of(own, &membership, &peers);
+        let all = match self.liveness.cluster.get() {
             Some(cluster) => members.within(Versions::of(own, &cluster.borrow(), &peers)),
             None => members,
-        }
+        };
+        // The holds are read last, so that none is older than the announcement that it came with.
+        all.with_holds(&self.liveness.library_versions(own.0, &membership))
     }
 
     pub(super) fn moment(&self) -> Option<Moment> {
@@ -158,37 +155,6 @@ impl Gate {
             return ProposeError::Invalid(versions.explain(needed));
         }
         if self.has_leader() { ProposeError::Deferred } else { self.cut_off() }
-    }
-
-    /// Why a command with an idempotency key cannot be admitted. At version 0, a peer may run plain `Sessions`, and would
-    /// halt at it.
-    pub(super) fn refuse_keys(&self) -> Option<ProposeError> {
-        (!self.is_active(1) && !self.has_quorum_of_services(&self.liveness.health())).then(|| self.cut_off())
-    }
-
-    /// Why a pipeline's command cannot be admitted. A node that has been down since this one started does not
-    /// prevent it.
-    pub(super) fn refuse_pipelines(&self) -> Option<ProposeError> {
-        if self.published.has_pipelines.load(Relaxed) {
-            return None;
-        }
-        let peers = self.liveness.health();
-        let is_older = |peer: &&PeerHealth| peer.announced.as_deref().is_some_and(versions::lacks_pipelines);
-        if let Some(PeerHealth { node, .. }) = peers.iter().find(is_older) {
-            return Some(ProposeError::Invalid(format!(
-                "a pipeline needs release 0.3.0 of the library on all nodes, but node {node} runs 0.2.6; upgrade or \
-                 remove it"
-            )));
-        }
-        let has_state =
-            |node| self.membership.borrow().member(node).is_some_and(|member| !member.is_witness());
-        let is_unheard =
-            |peer: &PeerHealth| peer.alive == Some(true) && peer.announced.is_none() && has_state(peer.node);
-        (peers.iter().any(is_unheard) || !self.has_quorum_of_services(&peers)).then(|| self.cut_off())
-    }
-
-    fn has_quorum_of_services(&self, peers: &[PeerHealth]) -> bool {
-        versions::has_quorum_of_services(self.group.node(), &self.membership.borrow(), peers)
     }
 
     /// The error of a node that lacks a leader, or the time.

@@ -2,7 +2,6 @@
 
 use std::{
     boxed::Box,
-    cell::OnceCell,
     future::ready,
     sync::{
         Mutex,
@@ -22,11 +21,7 @@ use crate::{
     planted::{self, Bug},
     service::{
         error::Error,
-        machine::{
-            format::{STAMP_BYTES, put_stamped},
-            idempotency::Keyed,
-            pipelines::wire::Header,
-        },
+        machine::format::{STAMP_BYTES, put_stamped},
     },
     sessions::{Call, Command, Link, Outcomes},
     support::unwind::lock,
@@ -49,8 +44,6 @@ struct Batch<'a> {
     time_ms: Option<u64>,
     seeds: fastrand::Rng,
     buffer: BytesMut,
-    key_error: OnceCell<Option<ProposeError>>,
-    pipeline_error: OnceCell<Option<ProposeError>>,
 }
 
 impl Intake {
@@ -117,19 +110,6 @@ impl Batch<'_> {
         } else {
             (self.gate.version_of)(payload).map_err(ProposeError::Invalid)?
         };
-        if Keyed::parse(payload).is_some()
-            && needed <= self.active_version
-            && let Some(error) = self.key_error.get_or_init(|| self.gate.refuse_keys())
-        {
-            *self.refused = Some((call, error.clone()));
-            return Err(error.clone());
-        }
-        if Header::split(payload).is_some()
-            && let Some(error) = self.pipeline_error.get_or_init(|| self.gate.refuse_pipelines())
-        {
-            // The later calls of its pipeline cannot overtake it, and no other call has to wait.
-            return Err(error.clone());
-        }
         let error = match self.time_ms {
             _ if needed > self.active_version => match self.gate.refuse_version(needed) {
                 error if planted::is(Bug::InvalidCallBlocksBatch) => error,
@@ -158,8 +138,6 @@ impl Link for Intake {
             is_checked: self.max_needed.load(Relaxed) <= active_version.min(u32::MAX - 1),
             time_ms: self.gate.time_ms(),
             seeds: fastrand::Rng::new(),
-            key_error: OnceCell::new(),
-            pipeline_error: OnceCell::new(),
             buffer: BytesMut::with_capacity(
                 commands.iter().map(|command| command.max_bytes() + STAMP_BYTES).sum(),
             ),

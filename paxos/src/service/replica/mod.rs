@@ -27,10 +27,7 @@ use crate::{
     alarm::AlarmKind,
     error::ReadError,
     host::AnyMachine,
-    node::{
-        Group, Node, NodeError, Read,
-        ext::{GroupExt as _, NodeExt as _},
-    },
+    node::{Group, Node, NodeError, Read, ext::GroupExt as _},
     planted::{self, Bug},
     service::{
         client::handle::Handle,
@@ -159,7 +156,8 @@ impl<S: Service> Replica<S> {
     }
 
     /// Watches the *active* [version](Service::VERSION) of the service, as far as this replica has applied the
-    /// log. It rises soon after all members have announced a newer one. From then on, an older node halts.
+    /// log. It rises soon after all members have announced a newer one, unless one
+    /// [holds a rollback open](crate::node::Config::holds_rollback). From then on, an older node halts.
     pub fn version(&self) -> watch::Receiver<u32> {
         self.gate.active_version.clone()
     }
@@ -233,7 +231,6 @@ fn announce(node: &Node, version: u32) -> Result<(), NodeError> {
                 .into(),
         ));
     }
-    node.refuse_old_announcements(versions::is_from_old_release);
     node.announce(announcement)
 }
 

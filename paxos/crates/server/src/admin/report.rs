@@ -189,6 +189,12 @@ pub struct GroupReport {
     /// The version of the membership; 0 if this node knows none yet.
     #[serde(default)]
     pub membership_version: u64,
+    /// The newest version of the library's messages and log entries that all members permit. Release 0.3.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) library_version: Option<u16>,
+    /// The members that keep `library_version` below that of this release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) library_obstacle: Option<String>,
     /// The current members.
     pub members: Vec<MemberReport>,
 }
@@ -274,9 +280,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_of_0_2_6_is_read_and_written_unchanged() {
+    fn the_status_of_0_3_0_is_read_and_written_unchanged() {
         let text = concat!(
-            r#"{"node_id":1,"cluster_id":"428c47a2016b46aa","version":"0.2.6","storage":"wal","level":8,"#,
+            r#"{"node_id":1,"cluster_id":"428c47a2016b46aa","version":"0.3.0","storage":"wal","level":9,"#,
             r#""uptime_seconds":2,"groups":[{"group":0,"is_leader":true,"leader":1,"ballot":{"round":1,"node":1},"#,
             r#""standing":"voter","halted":false,"in_sync":true,"chosen":4,"applied":4,"lag":0,"snapshot":0,"#,
             r#""first_slot":1,"last_slot":4,"damaged":0,"repaired":0,"digest":"66dd8b0789a6117f","#,

@@ -3,7 +3,7 @@
 use paxos::{
     Group, Member, Role,
     core::{Standing, Status},
-    internal::{GroupExt as _, tasks::join_all},
+    internal::{GroupExt as _, LibraryVersions, NodeExt as _, tasks::join_all},
     node::{Condition, GroupStatus, Obstacle, PoisonState},
 };
 
@@ -72,6 +72,7 @@ fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Gr
     let sync = group.in_sync(MAX_READY_LAG_SLOTS);
     let hash = status.checkpoint;
     let out_of_sync = out_of_sync(local, replica, group);
+    let versions = local.consensus.upgrade().map(|node| node.library_versions(replica));
     let standing = match status.standing {
         Standing::Voter => "voter",
         Standing::Learner => "learner",
@@ -85,7 +86,6 @@ fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Gr
         leader: status.leader.map(|ballot| ballot.node.0),
         ballot: BallotReport { round: ballot.round, node: ballot.node.0 },
         standing: standing.into(),
-        // Release 0.2.6 reads a pause from this field.
         halted: group.halted.is_some() || group.paused.is_some(),
         in_sync: out_of_sync.is_none(),
         out_of_sync,
@@ -107,6 +107,8 @@ fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Gr
         hash: (hash.hash != 0)
             .then(|| HashReport { slot: hash.slot.0, value: format!("{:016x}", hash.hash) }),
         membership_version: status.membership.version,
+        library_version: versions.as_ref().map(LibraryVersions::lowest),
+        library_obstacle: versions.as_ref().and_then(LibraryVersions::obstacle),
         members: members(local, replica, status),
     }
 }

@@ -100,6 +100,7 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
         return nodes.to_string();
     }
     let answered: Vec<_> = answers.iter().filter_map(|(_, report)| report.as_ref().ok()).collect();
+    notes.extend(library_version(&answered));
     notes.extend(archive_summary(&answered));
     let current =
         answered.iter().filter(|report| report.placement.is_some()).max_by_key(|report| report.ready);
@@ -121,6 +122,13 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
         (true, false) => format!("{nodes}\n{notes}"),
         (false, _) => format!("{nodes}\n{}{notes}", replicas(&diagnoses, wide)),
     }
+}
+
+/// Why a group does not use the newest library version. Its leader's view counts.
+fn library_version(nodes: &[&Report]) -> Option<String> {
+    let mut led = nodes.iter().flat_map(|node| &node.groups).filter(|group| group.is_leader);
+    let (version, why) = led.find_map(|group| group.library_version.zip(group.library_obstacle.as_ref()))?;
+    Some(format!("the library version stays at {version}: {why}"))
 }
 
 fn diagnose(answers: &[Answer]) -> Vec<Diagnosis<'_>> {

@@ -33,7 +33,6 @@ pub(super) async fn run(options: &ClientOptions, protocol: Arc<dyn Protocol>) ->
     match options.output {
         OutputFormat::Json => print_json(&serde_json::json!({"stepped": has_stepped, "step_ms": step_ms})),
         OutputFormat::Table if has_stepped => {
-            // Release 0.2.6 reports no length.
             let by = step_ms.map_or_default(|millis| format!(" by {}", length(millis)));
             print_line!("Cluster time has stepped{by} to the clocks of most nodes.");
         }

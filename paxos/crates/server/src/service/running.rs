@@ -150,7 +150,7 @@ impl Running for RunningService {
         report.level = active.try_into().unwrap_or(u16::MAX);
         report.level_obstacle =
             (active < own && own > 1 && self.local.context.state.get().stage != Stage::Starting).then(|| {
-                format!("version {own} of the service becomes active once all members are up and run it")
+                format!("version {own} of the service becomes active once all members are up and run it without --hold-level")
             });
         report.clients = self.connected_clients();
     }

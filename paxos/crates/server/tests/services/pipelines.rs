@@ -7,9 +7,9 @@ use futures_util::{
     future::{join_all, try_join_all},
 };
 use paxos::{
-    ApplyCommand, Chosen, Read, Slot, StateMachine as _,
+    ApplyCommand, Read, Slot,
     service::{self, Error, Feed, FeedError, Handle, PipelineError, Position, Response, Responses},
-    typed::{Typed, decode_command},
+    typed::decode_command,
 };
 use tokio::time::{sleep, timeout};
 
@@ -212,9 +212,8 @@ async fn inspect_reaches_a_state_in_memory_that_includes_a_position() {
     assert_eq!(inspected.await, Ok((2, positions[1])));
 }
 
-/// Its `Typed` gets what follows the stamp.
 #[tokio::test(start_paused = true)]
-async fn release_0_2_6_halts_at_a_command_of_a_pipeline() {
+async fn a_subscriber_of_the_log_can_unwrap_the_command_of_a_pipeline() {
     let (cluster, leader, _) = start().await;
     let replica = cluster.replica(leader);
     let mut log = replica.group().subscribe(Slot(1));
@@ -227,8 +226,4 @@ async fn release_0_2_6_halts_at_a_command_of_a_pipeline() {
         }
     };
     assert_eq!(decode_command::<String>(service::payload(&logged.payload).unwrap()).unwrap(), "a");
-    let header = logged.payload.windows(3).rposition(|bytes| bytes == b"\x86\xed\x1b").unwrap();
-    let commands = [ApplyCommand { payload: logged.payload.slice(header..), ..logged }];
-    let chosen = Chosen { upto: commands[0].slot, commands: &commands };
-    assert!(Typed::new(Journal::default()).apply(chosen, &mut Vec::new()).is_err());
 }
