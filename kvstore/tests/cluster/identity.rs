@@ -1,5 +1,8 @@
 //! Node identity: cloned disks, changed addresses and wiped nodes.
 
+mod corrections;
+mod moves;
+
 use std::{
     path::{Path, PathBuf},
     process::{Child, Stdio},
@@ -19,6 +22,21 @@ fn run_cli(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
 
 fn write(cluster: &Cluster, node: usize, key: &str) {
     eventually("a write", || redis::cmd("SET").arg(key).arg(1).exec(&mut cluster.client(node)?));
+}
+
+/// Starts `node` with only these extra `flags`, also if it is new.
+fn start_with(cluster: &mut Cluster, node: usize, flags: &[&str]) {
+    std::fs::create_dir_all(cluster.data_dir(node)).expect("a directory");
+    cluster.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    cluster.start_node(node);
+    cluster.flags.clear();
+}
+
+fn logs(cluster: &Cluster, node: usize, text: &str) {
+    eventually(text, || {
+        let log = cluster.log(node);
+        if log.contains(text) { Ok(()) } else { Err(log) }
+    });
 }
 
 /// The leader and ballot that each of `nodes` reports.

@@ -14,6 +14,7 @@ use crate::{
 
 pub(crate) const MAX_GROUPS: u16 = 1024;
 const PUT_BACK: &str = "put it back, or move the data directory away and let the node --join its cluster";
+const CORRECTION: &str = "and 'serve' corrects that only if the node has never voted and most members stay";
 
 impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
@@ -199,11 +200,11 @@ pub enum Mismatch {
     Witness,
     #[error("holds data, which a witness would discard; omit --witness")]
     NotWitness,
-    #[error("was created for a cluster of the nodes {}, not {}; omit --cluster (new nodes use --join)", list(.0), list(.1))]
+    #[error("was created for a cluster of the nodes {}, not {}, {CORRECTION}; omit --cluster (new nodes use --join)", list(.0), list(.1))]
     Members(Vec<u64>, Vec<u64>),
     #[error(
-        "belongs to cluster {0}, which was bootstrapped with other addresses than those in --cluster; omit \
-         --cluster (and pass --peer if this node has moved)"
+        "belongs to cluster {0}, which was bootstrapped with other addresses than those in --cluster, \
+         {CORRECTION}; omit --cluster (and pass --peer if this node has moved)"
     )]
     Addresses(paxos::ClusterId),
     #[error("already holds a node whose cluster was not restored from a backup; omit {0} to start it")]

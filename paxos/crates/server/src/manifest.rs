@@ -28,7 +28,12 @@ const MAX_BYTES: u64 = 1 << 20;
 /// it, a missing log is a lost one. Losing files can therefore never make a node bootstrap or restore again.
 const FIRST_START: &str = "first-start";
 
-/// The identity of a node. Only the format, the addresses and the progress of a restore change after the first start.
+/// The node's old and new peer address, on a line each. It exists from before the manifest has the new one
+/// until the cluster has accepted or refused it.
+const NEW_ADDRESS: &str = "new-address";
+
+/// The identity of a node. Only the format, the addresses and the progress of a restore change once it has
+/// voted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
@@ -41,7 +46,7 @@ pub(crate) struct Manifest {
     pub name: Option<String>,
     pub node: u64,
     pub groups: u16,
-    /// The initial members, with their addresses at bootstrap. Empty on a node that joined later.
+    /// The initial members, with their addresses in the last `--cluster`. Empty on a node that joined later.
     pub members: BTreeMap<u64, String>,
     /// The advertised peer address.
     pub peer: String,
@@ -110,16 +115,8 @@ impl Manifest {
         Some(path.file_stem()?.to_string_lossy().into_owned())
     }
 
-    /// Whether release 0.2.6 or an earlier one was the last to run on `directory`. A running node keeps the manifest in its
-    /// own spelling, and theirs lacks the final empty line.
-    pub(crate) fn is_from_earlier_release(program: Program, directory: &Path) -> bool {
-        state_file::read(&Self::path(program, directory))
-            .ok()
-            .flatten()
-            .is_some_and(|text| !text.ends_with("\n\n"))
-    }
-
-    /// Replaces the manifest atomically and durably.
+    /// Replaces the manifest atomically and durably. Without the final empty line, release 0.3.0 opens its
+    /// peer port.
     pub(crate) fn write(&self, program: Program, directory: &Path) -> Result<(), StartError> {
         let write = || {
             state_file::write(&Self::path(program, directory), &(serde_json::to_string_pretty(self)? + "\n"))
@@ -203,11 +200,31 @@ pub(crate) fn begin_first_start(directory: &Path) -> Result<(), StartError> {
 }
 
 pub(crate) fn end_first_start(directory: &Path) -> Result<(), StartError> {
-    if !is_first_start(directory) {
+    remove_marker(directory, FIRST_START)
+}
+
+/// The old address of the node in `directory`, if it has yet to put `new` into the membership.
+pub(crate) fn moving_from(directory: &Path, new: &str) -> Option<String> {
+    let text = state_file::read(&directory.join(NEW_ADDRESS)).ok()??;
+    let (old, recorded) = text.trim_end().split_once('\n')?;
+    (recorded == new).then(|| old.into())
+}
+
+pub(crate) fn begin_move(directory: &Path, old: &str, new: &str) -> Result<(), StartError> {
+    state_file::write(&directory.join(NEW_ADDRESS), &format!("{old}\n{new}"))
+        .map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
+}
+
+pub(crate) fn end_move(directory: &Path) -> Result<(), StartError> {
+    remove_marker(directory, NEW_ADDRESS)
+}
+
+fn remove_marker(directory: &Path, name: &str) -> Result<(), StartError> {
+    let path = directory.join(name);
+    if !path.exists() {
         return Ok(());
     }
-    let removed = fs::remove_file(directory.join(FIRST_START))
-        .and_then(|()| paxos::internal::directory::sync(directory));
+    let removed = fs::remove_file(path).and_then(|()| paxos::internal::directory::sync(directory));
     removed.map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
 }
 

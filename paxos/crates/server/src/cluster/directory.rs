@@ -121,6 +121,9 @@ pub(super) fn with_new_addresses(config: &NodeConfig, stored: &Manifest) -> Mani
     if let Some(peer) = config.advertised_peer().or(members.and_then(|members| members.get(&config.id))) {
         manifest.peer.clone_from(peer);
     }
+    if let Some(members) = members.filter(|_| !stored.members.is_empty()) {
+        manifest.members.clone_from(members);
+    }
     if config.peer.is_some() || config.advertise_peer.is_some() {
         manifest.listen = config.peer_listener();
     }
@@ -140,7 +143,7 @@ pub(super) fn with_new_addresses(config: &NodeConfig, stored: &Manifest) -> Mani
     manifest
 }
 
-/// Whether `--cluster` lists other addresses for a named cluster than those it was bootstrapped with.
+/// Whether `--cluster` lists other addresses for a named cluster than the manifest does.
 pub(super) fn has_cluster_moved(config: &NodeConfig, stored: &Manifest) -> bool {
     stored.name.is_some() && config.cluster.as_ref().is_some_and(|members| *members != stored.members)
 }

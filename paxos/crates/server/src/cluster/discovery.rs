@@ -1,6 +1,10 @@
 //! Finds other nodes by asking peer addresses for their introduction.
 
-use std::{io::ErrorKind::TimedOut, net::SocketAddr, time::Duration};
+use std::{
+    io::ErrorKind::{PermissionDenied, TimedOut},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use futures_util::future::try_join_all;
 use paxos::{
@@ -48,6 +52,16 @@ async fn ask(program: Program, prober: &Prober, address: &str) -> Result<(Owner,
 pub(super) async fn identify(prober: &Prober, address: &str) -> Option<Owner> {
     let answer = prober.who_is_at(address, PEER_TIMEOUT).await.ok()?.introduction;
     Some(Owner { cluster: answer.cluster, node: answer.node })
+}
+
+/// Whether `node` answers at `address`, or a process listens there that does not say who it is, such as a
+/// paused one.
+pub(super) async fn may_run_at(prober: &Prober, node: Owner, address: &str) -> bool {
+    match prober.who_is_at(address, PEER_TIMEOUT).await {
+        Ok(answer) => (answer.introduction.cluster, answer.introduction.node) == (node.cluster, node.node),
+        Err(error) if error.kind() == TimedOut => prober.platform.is_listening(address, PEER_TIMEOUT).await,
+        Err(error) => error.kind() == PermissionDenied,
+    }
 }
 
 /// The id and the address of an initial member that is running in another cluster than that of the `new` manifest.

@@ -1,13 +1,15 @@
 //! Determines which cluster a starting node belongs to, and records that in its manifest.
 
-use std::collections::BTreeMap;
+mod correction;
+
+use std::{collections::BTreeMap, path::Path};
 
 use paxos::ClusterId;
 use paxos_transports::tcp::TcpConfig;
 
 use super::{
     bootstrap, directory,
-    discovery::{PEER_TIMEOUT, RETRY_DELAY},
+    discovery::{self, PEER_TIMEOUT, RETRY_DELAY},
     rebuild, rendezvous,
     requests::seed_endpoint,
     setup::Setup,
@@ -16,11 +18,21 @@ use crate::{
     admin::{Action, PlacementChange, PlacementReport, Protocol, from_json},
     error::{ConfigError, StartError},
     introduction::{Candidate, Introduction},
-    manifest::{Manifest, end_first_start, is_first_start},
+    manifest::{Manifest, begin_move, end_first_start, end_move, is_first_start, moving_from},
     net::is_url,
     platform::Startup,
     restore::Phase,
 };
+
+/// How a node gets its new address into the membership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Move {
+    /// It asks the other members, which do not accept its connections until then.
+    OwnFiles,
+    /// It runs on a file copy, and all nodes have new addresses. It asks once every other voter has accepted
+    /// the copy.
+    CopiedCluster,
+}
 
 #[derive(Debug)]
 pub(crate) struct Launch {
@@ -28,33 +40,40 @@ pub(crate) struct Launch {
     pub manifest: Manifest,
     /// What the data directory holds.
     stored: Option<Manifest>,
-    /// Whether `--cluster` gave all nodes new addresses, which allows this node to update its own.
-    pub(super) has_cluster_moved: bool,
+    /// The old address of a node that is moving, unless it may still run there.
+    left_address: Option<String>,
+    /// Set if the membership may still lack the node's new address, and the node may update it.
+    pub(super) pending_move: Option<Move>,
     /// Whether the data directory had no manifest.
     is_new: bool,
 }
 
 impl Launch {
-    /// Reads the manifest, or makes one for a new node, which may wait for other nodes.
-    pub(crate) async fn new(setup: Setup, startup: &Startup) -> Result<Self, StartError> {
+    /// Reads the manifest, or makes one for a new node, which may wait for other nodes. `log` is the log's
+    /// directory, and `state` names the application's entries of the data directory.
+    pub(crate) async fn new(
+        setup: Setup,
+        log: &Path,
+        state: &[String],
+        startup: &Startup,
+    ) -> Result<Self, StartError> {
         let config = &setup.config;
 
         rebuild::set_data_aside(&setup)?;
         rebuild::prepare_join(&setup)?;
+        Box::pin(correction::apply(&setup, log, state, startup)).await?;
         let Some(stored) = directory::load(&setup)? else {
             startup.begin("looking for its cluster", 0);
             if config.automatic.discovers() {
                 let manifest = Box::pin(rendezvous::new_manifest(&setup, startup)).await?;
                 return Ok(Self {
-                    setup,
                     stored: Some(manifest.clone()),
-                    manifest,
-                    has_cluster_moved: false,
                     is_new: true,
+                    ..Self::of(setup, manifest)
                 });
             }
             let manifest = bootstrap::new_manifest(&setup).await?;
-            return Ok(Self { setup, manifest, stored: None, has_cluster_moved: false, is_new: true });
+            return Ok(Self { is_new: true, ..Self::of(setup, manifest) });
         };
         let mut manifest = directory::with_new_addresses(config, &stored);
         match (&setup.source, stored.restore_phase(), &mut manifest.backup) {
@@ -66,14 +85,18 @@ impl Launch {
             ),
             _ => {}
         }
-        let has_cluster_moved = directory::has_cluster_moved(config, &stored);
-        Ok(Self { setup, manifest, stored: Some(stored), has_cluster_moved, is_new: false })
+        let left_address = left_address(&setup, &stored, &manifest.peer).await;
+        Ok(Self { stored: Some(stored), left_address, ..Self::of(setup, manifest) })
     }
 
     /// A member of `cluster` that has a log but no manifest.
     pub(crate) fn adopt(setup: Setup, cluster: ClusterId) -> Self {
         let manifest = Manifest { cluster, ..bootstrap::initial_member(&setup, &BTreeMap::new()) };
-        Self { setup, manifest, stored: None, has_cluster_moved: false, is_new: false }
+        Self::of(setup, manifest)
+    }
+
+    const fn of(setup: Setup, manifest: Manifest) -> Self {
+        Self { setup, manifest, stored: None, left_address: None, pending_move: None, is_new: false }
     }
 
     /// Marks a new node that joins a sharded cluster, which would otherwise fetch the logs of all groups until it has
@@ -136,6 +159,29 @@ impl Launch {
         is_new && manifest.backup.is_none() && setup.config.cluster.is_some()
     }
 
+    /// Decides whether the node updates its address in the membership. Call it after the library has opened
+    /// the `log`, and before the groups start and the manifest is saved.
+    ///
+    /// No later start reverses a refusal. Otherwise a copy that its supervisor restarts would take over as soon
+    /// as the original is down for a moment.
+    pub(crate) fn decide_move(&mut self, log: &Path) -> Result<(), StartError> {
+        let config = &self.setup.config;
+        let new = &self.manifest.peer;
+        // See `Storage::paths`.
+        let kind = if log.join("copied").exists() { Move::CopiedCluster } else { Move::OwnFiles };
+        let is_allowed = |stored: &Manifest| {
+            let is_resumed = stored.peer == *new;
+            kind == Move::OwnFiles || is_resumed || directory::has_cluster_moved(config, stored)
+        };
+        match &self.left_address {
+            Some(old) if self.stored.as_ref().is_some_and(is_allowed) => {
+                self.pending_move = Some(kind);
+                begin_move(&config.data_dir, old, new)
+            }
+            _ => end_move(&config.data_dir),
+        }
+    }
+
     /// Stores the manifest, if it has changed.
     pub(crate) fn save(&mut self) -> Result<(), StartError> {
         if self.stored.as_ref() != Some(&self.manifest) {
@@ -156,4 +202,14 @@ impl Launch {
         }
         Ok(())
     }
+}
+
+/// This process does not listen yet, so a node that answers at the old address is the original of a copy.
+async fn left_address(Setup { config, prober, .. }: &Setup, stored: &Manifest, new: &str) -> Option<String> {
+    let old = if stored.peer == new { moving_from(&config.data_dir, new)? } else { stored.peer.clone() };
+    // With `--discover`, the node maintains its address whenever it runs.
+    if config.automatic.discovers() || discovery::may_run_at(prober, stored.owner(), &old).await {
+        return None;
+    }
+    Some(old)
 }

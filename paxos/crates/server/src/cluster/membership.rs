@@ -1,27 +1,36 @@
 //! The membership changes that a running node requests for itself: to be added, and to have its address updated.
 
-use std::{collections::BTreeSet, future::pending, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
-use paxos::{NodeId, internal::tasks::join_all, node::Group, storage::Owner};
+use paxos::{Member, NodeId, Role, internal::tasks::join_all, node::Group, storage::Owner};
 
 use super::{
     agent,
     discovery::{self, RETRY_DELAY},
-    launch::Launch,
+    launch::{Launch, Move},
     promotion, rebuild,
-    requests::{RequestError, Requests, warn_once},
+    requests::{RequestError, Requests, seed_endpoint, warn_once},
     setup::Setup,
 };
 use crate::{
     admin::{Action, Goal, LocalNode, Protocol, Reason, Request},
-    manifest::Manifest,
+    manifest::{Manifest, end_move},
 };
 
 /// The background task that brings the groups' memberships in line with the manifest.
 pub(crate) struct MembershipTask {
     requests: Requests,
     local: LocalNode,
-    has_cluster_moved: bool,
+    pending_move: Option<Move>,
+    /// Whether the cluster has accepted or refused that move.
+    is_move_over: AtomicBool,
 }
 
 /// The task while the cluster stays sharded, or unsharded.
@@ -36,9 +45,9 @@ struct Round<'a> {
 
 impl MembershipTask {
     pub(crate) fn new(launch: Launch, local: LocalNode, protocol: Arc<dyn Protocol>) -> Self {
-        let Launch { setup, manifest, has_cluster_moved, .. } = launch;
+        let Launch { setup, manifest, pending_move, .. } = launch;
         let requests = Requests { setup, manifest, protocol, endpoint: local.context.endpoint.clone() };
-        Self { requests, local, has_cluster_moved }
+        Self { requests, local, pending_move, is_move_over: AtomicBool::new(false) }
     }
 
     /// `may_vote` waits until an initial member of a restored cluster may ask for its promotion. Returns only when the
@@ -232,26 +241,90 @@ impl Round<'_> {
         result
     }
 
-    /// If a group has an old address for this node, updates it or tells the operator how to.
+    /// Updates this node's address if its start has decided that, and otherwise tells the operator how to.
     async fn update_address(&self) {
+        let Some(first) = self.groups.first() else { return };
+        let Some(kind) = self.task.pending_move.filter(|_| !self.task.is_move_over.load(Relaxed)) else {
+            return self.report_old_address().await;
+        };
+        let mut leader = first.leader();
+        // A node that its peers still reach, or that has none, is about to have a leader.
+        let _ = tokio::time::timeout(RETRY_DELAY, leader.wait_for(Option::is_some)).await;
+        if kind == Move::CopiedCluster && leader.borrow().is_none() {
+            self.report_old_address().await;
+            let _ = leader.wait_for(Option::is_some).await;
+        }
+        let advice = self.advice();
+        let warning = format!("the cluster does not have this node's new address yet; {advice}");
+        let mut logged = String::new();
+        let refusal = loop {
+            match self.request_move(first, kind).await {
+                Ok(refusal) => break refusal,
+                Err(error) => warn_once(&mut logged, &error, &warning),
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        };
+        if let Some(why) = refusal {
+            tracing::warn!(why, "the cluster refuses this node's new address; {advice}");
+        } else {
+            tracing::info!(address = self.manifest.peer, "the cluster has this node's new address");
+        }
+        self.task.is_move_over.store(true, Relaxed);
+        let root = self.setup.config.data_dir.clone();
+        if let Ok(Err(error)) = self.setup.prober.platform.blocking(move || end_move(&root)).await {
+            tracing::warn!(%error, "the next start requests the new address again");
+        }
+    }
+
+    /// Returns the reason if the cluster refuses. That is final: it may have found the original of this node,
+    /// which a later attempt would displace during a restart.
+    async fn request_move(&self, first: &Group, kind: Move) -> Result<Option<String>, RequestError> {
+        let Manifest { peer, witness, .. } = self.manifest;
+        let mut others = first.membership().borrow().members.clone();
+        others.retain(|member| member.node != first.node());
+        let voters = others.iter().filter(|member| member.role == Role::Voter);
+        let voters: Vec<_> = voters.map(|member| member.address.clone()).collect();
+        let mut seeds = match kind {
+            // The learners of a sole voter have lost their leader.
+            _ if voters.is_empty() && first.is_leader() => Vec::new(),
+            Move::OwnFiles => [self.manifest.seeds(), voters].concat(),
+            // Its membership leads to the original cluster.
+            Move::CopiedCluster => self.manifest.seeds(),
+        };
+        // Any node may be cut off. Another one is preferred, because it checks both addresses as the members
+        // see them.
+        fastrand::shuffle(&mut seeds);
+        let endpoint = match seed_endpoint(self.setup, self.manifest, &seeds).await {
+            Err(_) if !witness && first.leader().borrow().is_some() => self.requests.endpoint.clone(),
+            found => found?,
+        };
+        let action = Action::Change { node: first.node(), goal: Goal::Moved(peer.clone()) };
+        let outcomes = self.requests.call(&endpoint, action.into()).await?;
+        let Some(failed) = outcomes.into_iter().find(|outcome| !outcome.ok) else { return Ok(None) };
+        let why = failed.error.unwrap_or_default();
+        // The member that had this address may be moving too.
+        let is_taken = others.iter().any(|Member { address, .. }| address == peer);
+        match failed.reason {
+            Some(Reason::Refused | Reason::NotFound) if !is_taken => Ok(Some(why)),
+            _ => Err(RequestError::Rejected(failed.group, why)),
+        }
+    }
+
+    async fn report_old_address(&self) {
         let Manifest { node, peer, .. } = self.manifest;
         let old_address = |group: &Group| {
             let address = group.membership().borrow().member(NodeId(*node))?.address.clone();
             (address != *peer).then_some(address)
         };
         let Some(old) = self.groups.iter().find_map(old_address) else { return };
-        if self.task.has_cluster_moved {
-            self.requests
-                .retry(Goal::Moved(peer.clone()), "the cluster does not have this node's new address yet")
-                .await;
-            tracing::info!(address = peer, "the cluster has this node's new address");
-        } else if discovery::identify(&self.setup.prober, &old).await != Some(self.manifest.owner()) {
-            // No warning if the node still answers at the old address: then this is a copy, and will halt.
-            tracing::warn!(
-                from = old,
-                "this node has moved; tell the cluster: {} member update {node}={peer}",
-                self.setup.program
-            );
+        // No warning if the node still answers at the old address: then this is a copy, and will halt.
+        if discovery::identify(&self.setup.prober, &old).await != Some(self.manifest.owner()) {
+            tracing::warn!(from = old, "the membership has another address for this node; {}", self.advice());
         }
+    }
+
+    fn advice(&self) -> String {
+        let Manifest { node, peer, .. } = self.manifest;
+        format!("if the node has moved, run: {} member update {node}={peer}", self.setup.program)
     }
 }

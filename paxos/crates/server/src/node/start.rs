@@ -10,7 +10,6 @@ use paxos::{ApplyCommand, ClusterId, Transport, internal::NodeExt as _};
 use paxos_transports::{
     Tcp,
     client::{self, ServerConfig},
-    internal::Keyed as _,
 };
 
 use super::{
@@ -20,7 +19,6 @@ use super::{
     layout::{Kind, Layout},
     open_files,
     page::{Page, StandardPage},
-    peer_tls,
     ports::Bound,
     refused_peers,
     running::Running,
@@ -105,7 +103,7 @@ impl Start<'_> {
         let consensus =
             Arc::new(consensus::spawn(&launch.setup, &launch.manifest, stores, transport, settings).await?);
         self.check_groups(&launch, &consensus)?;
-        peer_tls::record(self.layout, config)?;
+        launch.decide_move(&log_path(self.layout, &claim.root, launch.setup.is_witness))?;
         // An adopted directory gets its manifest only after its log has confirmed the node and the cluster.
         if is_stored {
             launch.finish_loading()?;
@@ -114,8 +112,8 @@ impl Start<'_> {
         }
 
         if launch.setup.program.transport().is_none() && launch.is_new_initial_member() {
-            let keyring = launch.setup.prober.security.keyring();
-            refused_peers::wait(keyring, &launch.manifest.members, self.startup).await;
+            refused_peers::wait(&launch.setup.last_start.keyring, &launch.manifest.members, self.startup)
+                .await;
         }
 
         let peers = (own_protocol.is_none() && !launch.setup.is_witness).then(|| http.clone());
@@ -170,8 +168,9 @@ impl Start<'_> {
             let name = node.cluster_name.as_deref().unwrap_or(program.name);
             return Ok(Launch::adopt(setup, ClusterId::from_name(name)));
         }
-        let mut launch =
-            Launch::new(setup, self.startup).await.map_err(|error| self.layout.explain(error))?;
+        let log = log_path(self.layout, &node.data_dir, setup.is_witness);
+        let launch = Launch::new(setup, &log, &self.layout.state, self.startup).await;
+        let mut launch = launch.map_err(|error| self.layout.explain(error))?;
         if self.layout.kind == Kind::ShardedService {
             launch.manifest = launch.manifest.sharded_if(true);
         } else {
@@ -292,7 +291,6 @@ impl Start<'_> {
             seeds: manifest.join.iter().chain(others).cloned().collect(),
             http: self.http[0].or(self.http[1]),
             security: setup.prober.security.clone(),
-            keyring: setup.program.transport().is_none().then(|| setup.prober.security.keyring().clone()),
             config: self.config.clone(),
             setup: setup.clone(),
             manifest: manifest.clone(),

@@ -10,6 +10,7 @@ mod command_line;
 mod coordination;
 #[path = "../../examples/coordinator/state.rs"]
 mod coordinator;
+mod corrections;
 mod embedding;
 mod engine_faults;
 mod failover;
