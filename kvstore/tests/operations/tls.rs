@@ -228,7 +228,7 @@ fn certificates_do_not_cut_a_node_off_from_plaintext_peers() {
     certificates(directory.path());
     let mut cluster = Cluster::start(2, &[]);
     let given = [flags(directory.path(), "node-1"), vec![format!("--tls-resp={HOST}:0")]].concat();
-    // The first directory has no record of TLS, like one of release 0.2.6. The second has lost it.
+    // The node has never used TLS, and then has turned it off again.
     for modes in [&["prefer", "off"][..], &[]] {
         cluster.kill(1);
         cluster.flags.clone_from(&given);

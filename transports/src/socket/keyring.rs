@@ -24,7 +24,7 @@ const ROUNDS: u32 = 4096;
 pub struct Key(pub [u8; 32]);
 
 impl Key {
-    /// The lack of a password. Everybody has this key, including release 0.2.6, which proves none.
+    /// The lack of a password. Everybody has this key, including a caller that gives no proof.
     pub const NONE: Self = Self([0; 32]);
 
     /// Derives the key with PBKDF2.
@@ -43,10 +43,7 @@ impl fmt::Debug for Key {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerPassword {
     /// The peer has the same current password.
-    Same {
-        /// See [`Keyring::holds_open`].
-        holds_open: bool,
-    },
+    Same,
     /// The connection rests on a key that one side has replaced.
     Earlier,
     /// There is no key that both accept, and so no connection.
@@ -62,14 +59,13 @@ struct Inner {
     current: Key,
     /// The newest first. Never contains `current`.
     earlier: watch::Sender<Vec<Key>>,
-    holds_open: bool,
     peers: Mutex<BTreeMap<NodeId, PeerPassword>>,
     refused_caller: Mutex<Option<NodeId>>,
 }
 
 impl Default for Keyring {
     fn default() -> Self {
-        Self::new(Key::NONE, [], false)
+        Self::new(Key::NONE, [])
     }
 }
 
@@ -85,7 +81,7 @@ pub trait Keyed {
 
 impl Keyring {
     /// Keeps the first three distinct keys of `earlier`.
-    pub fn new(current: Key, earlier: impl IntoIterator<Item = Key>, holds_open: bool) -> Self {
+    pub fn new(current: Key, earlier: impl IntoIterator<Item = Key>) -> Self {
         let mut kept = Vec::new();
         for key in earlier {
             if key != current && !kept.contains(&key) && kept.len() < MAX_KEYS - 1 {
@@ -95,7 +91,6 @@ impl Keyring {
         Self(Arc::new(Inner {
             current,
             earlier: watch::Sender::new(kept),
-            holds_open,
             peers: Mutex::default(),
             refused_caller: Mutex::default(),
         }))
@@ -103,7 +98,7 @@ impl Keyring {
 
     /// Accepts only this password.
     pub fn of(password: &str) -> Self {
-        Self::new(Key::from_password(password), [], false)
+        Self::new(Key::from_password(password), [])
     }
 
     /// All accepted keys, the current one first.
@@ -114,16 +109,6 @@ impl Keyring {
     /// The accepted keys other than the current one.
     pub fn earlier(&self) -> Vec<Key> {
         self.0.earlier.borrow().clone()
-    }
-
-    /// Whether no earlier password is accepted. The lack of one may still be.
-    pub fn is_settled(&self) -> bool {
-        self.0.earlier.borrow().iter().all(|key| *key == Key::NONE)
-    }
-
-    /// Whether this node asks its peers not to retire [`Key::NONE`], so that a rollback stays possible.
-    pub fn holds_open(&self) -> bool {
-        self.0.holds_open
     }
 
     /// Stops accepting an earlier key, and closes the connections that rest on it.

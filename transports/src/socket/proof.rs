@@ -28,8 +28,8 @@ const FIRST_BYTES: usize = 32 + TAG_BYTES;
 const SECOND_BYTES: usize = FIRST_BYTES + 1;
 const NO_MATCH: u8 = u8::MAX;
 
+/// The only flag. Release 0.3.0 may also set 2, which is ignored.
 const IS_CURRENT: u8 = 1;
-const HOLDS_OPEN: u8 = 2;
 
 /// What a caller has learned of the acceptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,16 +41,13 @@ pub(crate) struct Proof {
 impl Proof {
     fn new(keyring: &Keyring, key: Key, flags: u8) -> Self {
         let is_same = keyring.is_current(key) && flags & IS_CURRENT > 0;
-        let same = PeerPassword::Same { holds_open: flags & HOLDS_OPEN > 0 };
-        Self { key, password: if is_same { same } else { PeerPassword::Earlier } }
+        Self { key, password: if is_same { PeerPassword::Same } else { PeerPassword::Earlier } }
     }
 
     /// For an acceptor that takes no proof.
     pub(crate) fn absent(keyring: &Keyring) -> Result<Self, HandshakeError> {
         if !keyring.accepts(Key::NONE) {
-            return Err(HandshakeError::Password(
-                "it has no password, or runs release 0.2.6, which cannot prove one",
-            ));
+            return Err(HandshakeError::Password("it has no password"));
         }
         Ok(Self::new(keyring, Key::NONE, IS_CURRENT))
     }
@@ -120,7 +117,7 @@ pub(crate) async fn check(
         stream.write_all(&[NO_MATCH]).await?;
         return Err(wrong());
     };
-    let flags = u8::from(keyring.is_current(key)) * IS_CURRENT + u8::from(keyring.holds_open()) * HOLDS_OPEN;
+    let flags = u8::from(keyring.is_current(key)) * IS_CURRENT;
     let mut second = [0; SECOND_BYTES];
     handshake.write_message(&[flags], &mut second)?;
     stream.write_all(&[&[index][..], &second].concat()).await?;
@@ -136,9 +133,7 @@ pub(crate) fn waive(keyring: &Keyring) -> Result<Key, HandshakeError> {
     if keyring.accepts(Key::NONE) {
         return Ok(Key::NONE);
     }
-    refused(
-        "this node has a password, and the caller proves none; give it the password, and upgrade it if it is of release 0.2.6",
-    )
+    refused("this node has a password, and the caller proves none; give it the password")
 }
 
 fn choose(
@@ -169,7 +164,7 @@ mod tests {
     const NONE: Key = Key::NONE;
 
     fn ring(keys: &[Key]) -> Keyring {
-        Keyring::new(keys[0], keys.iter().copied(), false)
+        Keyring::new(keys[0], keys.iter().copied())
     }
 
     async fn prove(
@@ -187,7 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn both_sides_agree_on_the_callers_newest_key_that_the_acceptor_has() {
-        let same = PeerPassword::Same { holds_open: false };
+        let same = PeerPassword::Same;
         for (caller, acceptor, expected) in [
             (&[A][..], &[A][..], Some((A, same))),
             (&[A], &[B], None),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use paxos_transports::{internal::Keyring, tcp::Security};
+use paxos_transports::tcp::Security;
 
 pub use crate::{
     admin::{
@@ -18,6 +18,7 @@ pub use crate::{
     },
     duration::duration,
     http::{MAX_CONNECTIONS as MAX_HTTP_CONNECTIONS, PoolEvent},
+    last_start::{LastStart, PasswordChange},
     net::{
         address::{advertised, check_advertised, check_listener, host, is_address, is_loopback, is_wildcard},
         listener::{Incoming, Listeners},
@@ -40,7 +41,7 @@ pub use crate::{
 use crate::{
     config::Config,
     net::{CertificateError, Certificates, PeerTls},
-    node::{Layout, Starting},
+    node::Starting,
 };
 
 /// Replaces the operating system, in a simulation. Handles in other processes then cannot connect.
@@ -48,8 +49,7 @@ pub fn set_platform(config: &mut Config, platform: Arc<dyn Platform>) {
     config.platform = Some(platform);
 }
 
-/// Keeps admitting peers without the password if the data directory is of release 0.2.6, although all members have
-/// been upgraded.
+/// Keeps rollback to the previous release possible, although all members have been upgraded.
 pub const fn hold_rollback(config: &mut Config, holds: bool) {
     config.holds_rollback = holds;
 }
@@ -59,14 +59,9 @@ pub fn peer_tls(config: &Config) -> PeerTls {
     config.peer_tls()
 }
 
-/// Lets certificates turn on TLS between nodes only in a new data directory, and in one that has used it.
-pub const fn record_peer_tls(layout: &mut Layout) {
-    layout.records_peer_tls = true;
-}
-
-/// The passwords that the peer port accepts. `None` with a transport plug-in.
-pub fn peer_keyring(starting: &Starting) -> Option<Keyring> {
-    starting.keyring.clone()
+/// This start of the node, compared with its last one.
+pub fn last_start(starting: &Starting) -> LastStart {
+    starting.setup.last_start.clone()
 }
 
 /// Replaces the standard web page. Only the first call has an effect.

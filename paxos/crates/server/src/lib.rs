@@ -93,6 +93,7 @@ pub mod internal;
 mod introduction;
 #[cfg(feature = "kv")]
 pub mod kv;
+mod last_start;
 mod manifest;
 mod members;
 pub mod net;

@@ -29,6 +29,15 @@ fn unseal(file: &[u8]) -> Option<&[u8]> {
 
 /// `None` if there is no such file. Damage is [`InvalidData`](io::ErrorKind::InvalidData).
 pub(crate) fn read(path: &Path) -> io::Result<Option<String>> {
+    read_with(path, unseal)
+}
+
+/// Like [`read`], for a file that has never lacked a checksum. An edit counts as damage.
+pub(crate) fn read_sealed(path: &Path) -> io::Result<Option<String>> {
+    read_with(path, |file| unseal(file).filter(|text| text.len() < file.len()))
+}
+
+fn read_with(path: &Path, unseal: fn(&[u8]) -> Option<&[u8]>) -> io::Result<Option<String>> {
     let file = match fs::read(path) {
         // A path that cannot be a directory is reported by the first write.
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {

@@ -31,7 +31,7 @@ async fn until_refused(keyring: &Keyring, node: u64) {
 async fn nodes_with_the_same_password_connect() {
     let keyring = Keyring::of("secret");
     link(&mut with_keyring(1, &keyring).await, &mut with_keyring(2, &keyring).await).await;
-    assert_eq!(keyring.peer(NodeId(2)), Some(PeerPassword::Same { holds_open: false }));
+    assert_eq!(keyring.peer(NodeId(2)), Some(PeerPassword::Same));
 }
 
 #[tokio::test]
@@ -63,9 +63,9 @@ async fn a_caller_that_omits_the_proof_is_refused() {
 #[tokio::test]
 async fn retiring_a_key_closes_the_connections_that_rest_on_it() {
     for earlier in [Key::NONE, Key::from_password("old")] {
-        let changing = Keyring::new(Key::from_password("new"), [earlier], false);
+        let changing = Keyring::new(Key::from_password("new"), [earlier]);
         let mut changed = with_keyring(1, &changing).await;
-        let mut unchanged = with_keyring(2, &Keyring::new(earlier, [], false)).await;
+        let mut unchanged = with_keyring(2, &Keyring::new(earlier, [])).await;
         link(&mut changed, &mut unchanged).await;
         assert_eq!(changing.peer(NodeId(2)), Some(PeerPassword::Earlier));
 

@@ -233,7 +233,7 @@ impl Admin {
             tls: self.http.certificates.as_ref().filter(|own| own.can_serve()).map(|own| (own, None)),
             // A client of `Admin` has sent its password to these nodes already, so it also accepts one without any.
             keyring: self.http.password.as_ref().map_or_else(Keyring::default, |password| {
-                Keyring::new(Key::from_password(&password.0), [Key::NONE], false)
+                Keyring::new(Key::from_password(&password.0), [Key::NONE])
             }),
         }
     }

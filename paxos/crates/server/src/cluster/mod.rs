@@ -14,7 +14,6 @@ mod bootstrap;
 mod census;
 mod directory;
 mod discovery;
-pub(crate) mod keys;
 mod launch;
 mod membership;
 mod promotion;

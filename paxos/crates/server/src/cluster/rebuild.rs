@@ -14,12 +14,12 @@ use tokio::time::sleep;
 
 use super::{
     discovery::{PEER_TIMEOUT, probe},
-    keys,
     setup::Setup,
 };
 use crate::{
     admin::{Diagnosis, GroupReport, LocalNode, MemberReport, Protocol, Report, witnesses},
     error::StartError,
+    last_start,
     manifest::Manifest,
     state_file,
 };
@@ -156,8 +156,9 @@ pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
     let move_all = || {
         let mut entries = fs::read_dir(root)?.collect::<io::Result<Vec<_>>>()?;
         entries.retain(|entry| {
-            [PENDING, "lock", keys::FILE, directory::LOST_AND_FOUND]
+            [PENDING, "lock", directory::LOST_AND_FOUND]
                 .iter()
+                .chain(&last_start::FILES)
                 .all(|name| entry.file_name() != *name)
         });
         entries.sort_by_key(|entry| entry.path() == manifest);

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use paxos::ClusterId;
-use paxos_transports::internal::Keyed as _;
 
-use super::keys;
 use crate::{
     archive::Store,
     backup::{BackupFormat, rescue::warn_of_caveats},
     config::NodeConfig,
     error::{ConfigError, GroupCountError, StartError},
+    last_start::LastStart,
     manifest::{Manifest, begin_first_start},
     net::is_url,
     platform::Prober,
@@ -29,6 +28,7 @@ pub(crate) struct Setup {
     /// Whether a restore divides the groups among the initial members.
     pub(crate) is_sharded: bool,
     pub(crate) prober: Prober,
+    pub(crate) last_start: LastStart,
     /// What is restored or imported.
     pub(crate) source: Option<Location>,
     pub(crate) backups: Arc<dyn BackupFormat>,
@@ -50,7 +50,8 @@ impl Setup {
         }
         if !Manifest::path(self.program, directory).exists() {
             begin_first_start(directory)?;
-            keys::save(directory, self.prober.security.keyring())
+            self.last_start
+                .save()
                 .map_err(|error| StartError::DirectoryIo("write to", directory.clone(), error))?;
         }
         manifest.write(self.program, directory)

@@ -52,9 +52,9 @@ pub struct Config {
     /// Lets ports that other machines can reach serve without a password or a client certificate. Otherwise the node
     /// refuses to start with such a port. A `password` is still enforced.
     pub allow_unauthenticated_access: bool,
-    /// Admits nodes and remote handles that do not prove the `password`, as those of release 0.2.6 cannot.
+    /// Admits nodes and remote handles that do not prove the `password`.
     pub allow_unauthenticated_peers: bool,
-    /// Keeps admitting them if the data directory is of that release, although all members have been upgraded.
+    /// Keeps rollback to the previous release possible, although all members have been upgraded.
     pub(crate) holds_rollback: bool,
     /// This node's certificate, and the CAs to trust.
     pub certificates: Option<Certificates>,

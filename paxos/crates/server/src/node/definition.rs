@@ -7,17 +7,17 @@ use paxos_transports::internal::Keyed as _;
 
 use super::{
     application::Application,
-    directory::{inspect, log_path},
+    directory::inspect,
     layout::{Kind, Layout},
-    peer_tls,
     ports::Ports,
 };
 use crate::{
-    cluster::{Setup, check_data_directory, keys, peer_port},
+    cluster::{Setup, check_data_directory, peer_port},
     config::{Config, Review, require_tcp},
     error::{ConfigError, MAX_GROUPS},
     failure::{Failure, Result},
-    manifest::Manifest,
+    last_start::LastStart,
+    manifest::{Manifest, is_first_start},
     net::PeerTls,
     platform::Prober,
     program::Program,
@@ -71,7 +71,7 @@ impl Definition<()> {
         }
         config.check_transport(program)?;
         let mut warnings = self.application.check()?;
-        peer_tls::check(program, &layout, config)?;
+        check_implied_tls(program, config)?;
         config.check(program, !self.extras.routes.is_empty())?;
         if layout.kind == Kind::ShardedService {
             self.check_sharded_service(config)?;
@@ -118,13 +118,12 @@ impl Definition<()> {
     pub(super) fn setup(&self, layout: &Layout, config: &Config) -> Result<Setup> {
         let program = self.program;
         let platform = config.platform(program);
-        let mut security = config.security(program)?;
         // A plug-in has its own security.
-        if program.transport().is_none() {
-            let root = &config.node.data_dir;
-            let has_run = Manifest::path(program, root).exists()
-                || platform.has_log(&log_path(layout, root, self.is_witness)) == Some(true);
-            security = security.with_keyring(keys::load(program, config, has_run)?);
+        let checks_peers = program.transport().is_none();
+        let last_start = LastStart::load(config, checks_peers);
+        let mut security = config.security(program)?;
+        if checks_peers {
+            security = security.with_keyring(last_start.keyring.clone());
         }
         Ok(Setup {
             program,
@@ -133,8 +132,23 @@ impl Definition<()> {
             is_witness: self.is_witness,
             is_sharded: layout.is_sharded,
             prober: Prober { platform, security },
+            last_start,
             source: config.source(),
             backups: self.application.backups(),
         })
     }
+}
+
+/// Fails if TLS would be required only by default, which would cut the node off from peers that speak plaintext.
+fn check_implied_tls(program: Program, config: &Config) -> Result<()> {
+    let root = &config.node.data_dir;
+    let is_implied = config.tls_peers.is_none() && config.peer_tls() == PeerTls::Require;
+    let has_run = || Manifest::path(program, root).exists() && !is_first_start(root);
+    if is_implied && has_run() && LastStart::was_plaintext(root) {
+        return Err(Failure::usage(
+            "certificates turn on TLS between nodes, but this node has last run without it; set --tls-peers off to \
+             keep plaintext, prefer to switch node by node, or require if the other nodes speak TLS",
+        ));
+    }
+    Ok(())
 }

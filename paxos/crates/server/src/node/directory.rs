@@ -2,10 +2,13 @@
 //!
 //! | entry | contents |
 //! |---|---|
-//! | `PROGRAM.json` | the manifest, which is written before any of the following but `first-start` |
+//! | `PROGRAM.json` | the manifest, which is written before any of the following but `first-start` and `last-start` |
 //! | [`Layout::log`], `snapshots/` | the library's stores |
 //! | [`Layout::state`] | the application's files |
 //! | `first-start` | present until the node has its log and any restored data |
+//! | `last-start` | what the peer port has [accepted](crate::last_start) |
+//! | `new-address` | present until the membership has the node's new address |
+//! | `unused/` | the stores from before a correction of the settings |
 //! | `witness/` | the log of a witness |
 
 use std::{
@@ -31,7 +34,7 @@ const WITNESS: &str = "witness";
 /// Limits the search for misplaced data, because the directory may be a volume that others use too.
 const MAX_SEARCHED_ENTRIES: usize = 10_000;
 /// Files without data, in the data directory or the log's, which still show that a node has run.
-const TRACES: [&str; 12] = [
+const TRACES: [&str; 11] = [
     "identity",
     "last-commit",
     "reserve",
@@ -42,7 +45,6 @@ const TRACES: [&str; 12] = [
     "leveldb/LOCK",
     "maintenance.json",
     "maintenance-requests.json",
-    "peer-tls",
     "last-password",
 ];
 

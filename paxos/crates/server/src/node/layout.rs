@@ -27,8 +27,6 @@ pub struct Layout {
     pub peer_connections: usize,
     /// Whether the peer port accepts handles in other processes; see [`Starting::offer`](super::Starting::offer).
     pub accepts_handles: bool,
-    /// Whether certificates turn on TLS between nodes only in a new data directory, and in one that has used it.
-    pub(crate) records_peer_tls: bool,
     pub(crate) kind: Kind,
 }
 
@@ -50,7 +48,6 @@ impl Default for Layout {
             state: Vec::new(),
             peer_connections: 64,
             accepts_handles: false,
-            records_peer_tls: false,
             kind: Kind::Application,
         }
     }

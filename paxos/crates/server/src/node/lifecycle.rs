@@ -256,7 +256,7 @@ impl Node<()> {
                 sharding::create_shards(local, &**running, &setup, &manifest),
                 monitor::run(local, &**running, &setup, &data_groups),
                 renewal::run(local, &config),
-                peer_password::run(local, &**running),
+                peer_password::run(local, &**running, &setup.last_start),
                 pressure.report(&local.context),
                 local.log_warnings(&**running),
             );

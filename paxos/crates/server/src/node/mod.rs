@@ -41,7 +41,6 @@ mod monitor;
 mod open_files;
 pub(crate) mod page;
 mod peer_password;
-mod peer_tls;
 mod ports;
 mod pressure;
 mod refused_peers;

@@ -1,29 +1,29 @@
-//! Ends a change of the peer port's password once every member has the new one, and reports it until then.
+//! Ends a change of the peer port's password once every member has the new one, reports it until then, and keeps the
+//! [record](crate::last_start) current.
 
 use std::time::Duration;
 
 use paxos::{NodeId, alarm::AlarmKind};
-use paxos_transports::internal::{Key, Keyed as _, Keyring, PeerPassword};
+use paxos_transports::internal::{Key, Keyring, PeerPassword};
 use tokio::time::sleep;
 
 use crate::{
     admin::{LocalNode, View},
-    cluster::keys,
+    last_start::LastStart,
     state::Stage,
 };
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) const ADVICE: &str = "give every node the same password; to admit nodes of release 0.2.6, restart this one with \
-                      --allow-unauthenticated-peers";
+pub(super) const ADVICE: &str = "give every node the same password; to admit nodes that have none yet, restart this one \
+    with --allow-unauthenticated-peers";
 
 /// The other members, and what the connection to each shows.
 type Members = [(NodeId, Option<PeerPassword>)];
 
-pub(super) async fn run(local: &LocalNode, view: &dyn View) {
+pub(super) async fn run(local: &LocalNode, view: &dyn View, last_start: &LastStart) {
     let node = &local.context;
-    let keyring = node.prober.security.keyring();
-    let mut saved = None;
+    let keyring = &last_start.keyring;
     loop {
         // Every node is a member of the first group.
         let members = view.groups().first().map(|first| first.membership().borrow().members.clone());
@@ -35,7 +35,7 @@ pub(super) async fn run(local: &LocalNode, view: &dyn View) {
 
         let mut open = None;
         for key in keyring.earlier() {
-            let obstacle = obstacle(key, keyring.holds_open(), &others)
+            let obstacle = obstacle(key, last_start.is_opened, &others)
                 .or_else(|| (!is_complete).then(|| "this node has not caught up yet".into()));
             match obstacle {
                 Some(why) if open.is_none() || key == Key::NONE => open = Some(describe(key, &why)),
@@ -46,9 +46,8 @@ pub(super) async fn run(local: &LocalNode, view: &dyn View) {
         local.set_alarm(AlarmKind::PeerPortOpen, open);
         local.set_alarm(AlarmKind::PasswordDiffers, mismatch(&others));
 
-        let keys = Some(keyring.keys());
-        if saved != keys && save(local, keyring).await {
-            saved = keys;
+        if !last_start.is_saved() {
+            save(local, last_start).await;
         }
         sleep(INTERVAL).await;
     }
@@ -61,32 +60,25 @@ fn retire(keyring: &Keyring, key: Key) {
 }
 
 /// After a failure, as on a full disk, a restart only makes the node accept its stored keys until it sees the members.
-async fn save(local: &LocalNode, keyring: &Keyring) -> bool {
-    let Some(root) = local.context.data_dir.clone() else { return true };
-    if local.context.consensus.upgrade().is_none_or(|node| node.lost_path().is_some()) {
-        return false;
+async fn save(LocalNode { context: node, .. }: &LocalNode, last_start: &LastStart) {
+    if node.data_dir.is_some() && node.consensus.upgrade().is_some_and(|it| it.lost_path().is_none()) {
+        let last_start = last_start.clone();
+        let _ = node.prober.platform.blocking(move || last_start.save()).await;
     }
-    let keyring = keyring.clone();
-    matches!(local.context.prober.platform.blocking(move || keys::save(&root, &keyring)).await, Ok(Ok(())))
 }
 
 /// Why the earlier `key` must still be accepted.
-fn obstacle(key: Key, holds_open: bool, others: &Members) -> Option<String> {
-    const HOLDS: &str = "holds a rollback open";
-    let of_member = |(node, password): &(NodeId, Option<PeerPassword>)| {
-        let why = match password {
-            Some(PeerPassword::Same { holds_open: true }) if key == Key::NONE => HOLDS,
-            Some(PeerPassword::Same { .. }) => return None,
-            Some(PeerPassword::Earlier | PeerPassword::Unknown) => {
-                "has another password, none, or release 0.2.6"
-            }
-            None => "is unreachable",
-        };
-        Some(format!("node {node} {why}"))
-    };
-    (holds_open && key == Key::NONE)
-        .then(|| format!("this node {HOLDS}"))
-        .or_else(|| others.iter().find_map(of_member))
+fn obstacle(key: Key, is_opened: bool, others: &Members) -> Option<String> {
+    if is_opened && key == Key::NONE {
+        return Some("this node runs with --allow-unauthenticated-peers".into());
+    }
+    others.iter().find_map(|(node, password)| match password {
+        Some(PeerPassword::Same) => None,
+        Some(PeerPassword::Earlier | PeerPassword::Unknown) => {
+            Some(format!("node {node} has another password, or none"))
+        }
+        None => Some(format!("node {node} is unreachable")),
+    })
 }
 
 fn describe(key: Key, obstacle: &str) -> String {
@@ -110,30 +102,18 @@ mod tests {
     #[test]
     fn an_earlier_key_is_accepted_until_every_member_has_the_current_one() {
         let old = Key([1; 32]);
-        let same = Some(PeerPassword::Same { holds_open: false });
-        let holds = Some(PeerPassword::Same { holds_open: true });
-        for (key, holds_open, third, expected) in [
+        let same = Some(PeerPassword::Same);
+        for (key, is_opened, third, expected) in [
             (Key::NONE, false, same, None),
-            (Key::NONE, true, same, Some("this node holds a rollback open")),
-            (Key::NONE, false, holds, Some("node 3 holds a rollback open")),
+            (Key::NONE, true, same, Some("this node runs with --allow-unauthenticated-peers")),
             (Key::NONE, false, None, Some("node 3 is unreachable")),
-            (
-                Key::NONE,
-                false,
-                Some(PeerPassword::Earlier),
-                Some("node 3 has another password, none, or release 0.2.6"),
-            ),
-            (old, true, holds, None),
+            (Key::NONE, false, Some(PeerPassword::Earlier), Some("node 3 has another password, or none")),
+            (old, true, same, None),
             (old, false, None, Some("node 3 is unreachable")),
-            (
-                old,
-                false,
-                Some(PeerPassword::Unknown),
-                Some("node 3 has another password, none, or release 0.2.6"),
-            ),
+            (old, false, Some(PeerPassword::Unknown), Some("node 3 has another password, or none")),
         ] {
-            let found = obstacle(key, holds_open, &[(NodeId(2), same), (NodeId(3), third)]);
-            assert_eq!(found.as_deref(), expected, "{key:?} {holds_open} {third:?}");
+            let found = obstacle(key, is_opened, &[(NodeId(2), same), (NodeId(3), third)]);
+            assert_eq!(found.as_deref(), expected, "{key:?} {is_opened} {third:?}");
         }
         assert_eq!(obstacle(Key::NONE, false, &[]), None, "a single node waits for nobody");
     }

@@ -15,7 +15,7 @@ use paxos::{
     storage::Owner,
     typed::Service,
 };
-use paxos_transports::{client, internal::Keyring, tcp::Security};
+use paxos_transports::{client, tcp::Security};
 
 use super::{
     page::Page,
@@ -118,8 +118,6 @@ pub struct Starting {
     pub http: Option<SocketAddr>,
     /// The password and the TLS settings of the peer port.
     pub security: Security,
-    /// The passwords that the peer port accepts. `None` with a transport plug-in.
-    pub(crate) keyring: Option<Keyring>,
     /// Serves handles in other processes. Use it for shards and untyped machines, and otherwise [`offer`](Self::offer).
     ///
     /// It needs [`Layout::accepts_handles`](super::Layout::accepts_handles), the built-in transport, and

@@ -99,6 +99,7 @@ impl Start<'_> {
         let (application, stores, is_stored) = self.open(&mut launch, &claim, application).await?;
         self.startup.begin("reading the log", 0);
         let mut settings = consensus::settings(&launch.setup, launch.manifest.groups);
+        settings.holds_rollback = config.holds_rollback;
         application.tune(&mut settings);
         let consensus =
             Arc::new(consensus::spawn(&launch.setup, &launch.manifest, stores, transport, settings).await?);

@@ -176,11 +176,17 @@ async fn several_initial_members_with_another_password_do_not_start_their_cluste
     (1..=3).for_each(|node| wait_until_ready(&cluster, node));
 }
 
-/// Restarts a node so that it proves no password, as one of release 0.2.6 does.
+/// Restarts a node so that it proves no password.
 fn restart_without_keys(cluster: &mut Cluster, node: usize) {
     cluster.kill(node);
-    fs::remove_file(cluster.path(&format!("{node}/peer-keys"))).unwrap();
+    forget_last_start(cluster, node);
     restart(cluster, node, "", "");
+}
+
+fn forget_last_start(cluster: &Cluster, node: usize) {
+    for name in ["last-start", "peer-keys"] {
+        fs::remove_file(cluster.path(&format!("{node}/{name}"))).unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -195,7 +201,7 @@ async fn nodes_and_handles_without_the_password_are_admitted_until_no_node_allow
 
     for node in 1..=2 {
         restart(&mut cluster, node, "secret", "");
-        wait_for(&cluster, node, "secret", "holds a rollback open");
+        wait_for(&cluster, 3, "secret", "this node runs with --allow-unauthenticated-peers");
         put(&handle, "key", 0).await;
     }
     restart(&mut cluster, 3, "secret", "");
@@ -204,19 +210,20 @@ async fn nodes_and_handles_without_the_password_are_admitted_until_no_node_allow
     put(&connect(&cluster, "secret").await, "key", 0).await;
 }
 
-#[test]
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-fn an_upgrade_after_a_rollback_to_0_2_6_opens_the_peer_port_again() {
+async fn lost_and_edited_files_do_not_open_the_peer_port() {
     let mut cluster = Cluster::new("coordinator");
     bootstrap(&mut cluster, "secret");
     (1..=3).for_each(|node| cluster.kill(node));
-    // Release 0.2.6 leaves `peer-keys` behind, but writes the manifest without the final empty line.
-    let manifest = cluster.path("1/coordinator.json");
+    forget_last_start(&cluster, 1);
+    let manifest = cluster.path("2/coordinator.json");
     let text = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, format!("{}\n", text.trim_end())).unwrap();
-    cluster.start(1, &login(&cluster, "secret"));
-    restart_without_keys(&mut cluster, 2);
-    wait_for(&cluster, 1, "secret", OPEN);
+    fs::write(cluster.path("2/last-start"), "{}").unwrap();
+    (1..=2).for_each(|node| cluster.start(node, &login(&cluster, "secret")));
+    put(&connect(&cluster, "secret").await, "key", 0).await;
+    assert!(is_refused(&cluster, "").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
