@@ -6,7 +6,7 @@ use clap::Args;
 use paxos_server::{Failure, Program, cli::read_password};
 
 use crate::{
-    net::{self, Login, PeerTls, Secret, TlsConfig},
+    net::{PeerTls, Secret, TlsConfig},
     program::Result,
 };
 
@@ -23,16 +23,14 @@ pub(crate) struct LoginOptions {
 }
 
 impl LoginOptions {
-    /// Reads the password, if there is one, makes it the default login of the process, and returns it.
-    pub(crate) fn install(self, program: Program) -> Result<Option<Secret>> {
-        let password = read_password(program, self.password_file.as_deref())?;
-        if let Some(secret) = password.clone() {
-            net::install_login(Login { user: self.user.unwrap_or_else(|| "default".into()), secret });
-        } else if let Some(user) = self.user {
-            let text = format!("--user {user} needs a password, in --password-file or KVSTORE_PASSWORD");
-            return Err(Failure::usage(text));
+    /// Reads the password, if there is one.
+    pub(crate) fn read_password(&self, program: Program) -> Result<Option<Secret>> {
+        match (read_password(program, self.password_file.as_deref())?, &self.user) {
+            (None, Some(user)) => Err(Failure::usage(format!(
+                "--user {user} needs a password, in --password-file or KVSTORE_PASSWORD"
+            ))),
+            (password, _) => Ok(password),
         }
-        Ok(password)
     }
 }
 

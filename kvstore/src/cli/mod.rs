@@ -12,6 +12,7 @@ mod program;
 mod redis_conf;
 mod request;
 mod serve;
+mod unlock;
 mod values;
 
 pub use paxos_server::{Exit, Failure};

@@ -23,7 +23,7 @@ use super::{
     credentials::LoginOptions,
     demo, export, import, keys, redis_conf,
     serve::{self, ServeOptions, THREADS_DETAILS, THREADS_HELP},
-    values,
+    unlock, values,
 };
 use crate::{
     admin::{backup::Backups, protocol},
@@ -44,7 +44,7 @@ const EXAMPLES: &str = "  kvstore put greeting hello    # write a key to the dem
   redis-cli -p 7002 get greeting";
 
 /// The order of the subcommands within each group of the help.
-const SUBCOMMANDS: &str = "serve demo get put del incr cas bootstrap status member snapshot skip leader placement archive backup export \
+const SUBCOMMANDS: &str = "serve demo get put del incr cas bootstrap status member snapshot skip unlock leader placement archive backup export \
     import values bench config certs completions man version";
 
 #[derive(Debug, Subcommand)]
@@ -55,6 +55,8 @@ enum Action {
     Export(Box<export::ExportOptions>),
     /// Import the keys of a running Redis, Valkey or Redis Cluster, or of a file
     Import(Box<import::ImportOptions>),
+    /// Give a user all permissions and a new password, by the right to read a node's data directory
+    Unlock(unlock::UnlockOptions),
     /// Manage the value store of a stopped node
     #[command(subcommand)]
     Values(values::ValuesCommand),
@@ -83,12 +85,14 @@ pub fn main() -> ExitCode {
 /// Like [`main`], with plug-ins. `--storage` and `--value-storage` accept their names. The first snapshot store and
 /// the first transport replace the built-in ones; see `paxos/book/plugins/overview.md`.
 pub fn main_with(plugins: Plugins) -> ExitCode {
-    cli::main(KvStore { plugins, password: None }, std::env::args_os())
+    cli::main(KvStore { plugins, ..KvStore::default() }, std::env::args_os())
 }
 
 #[derive(Default)]
 pub(super) struct KvStore {
     plugins: Plugins,
+    /// Set by `log_in`.
+    user: Option<String>,
     /// Set by `log_in`.
     password: Option<Secret>,
 }
@@ -170,13 +174,20 @@ impl CommandLine for KvStore {
         flags: &ArgMatches,
     ) -> Result<Arc<dyn Protocol>> {
         certificates.into_iter().for_each(net::install_certificates);
-        self.password = parse::<LoginOptions>(flags)?.install(self.program())?;
+        let login: LoginOptions = parse(flags)?;
+        self.password = login.read_password(self.program())?;
+        self.user = login.user;
         Ok(protocol::system(self.plugins))
     }
 
     fn run(&mut self, matches: &ArgMatches) -> Option<Result> {
-        if matches.subcommand_name() != Some("serve") {
+        let is_node = matches.subcommand_name() == Some("serve");
+        if !is_node {
             net::use_tls_by_default();
+        }
+        if let Some(secret) = self.password.clone() {
+            let usual = if is_node { net::NODE_USER } else { "default" };
+            net::install_login(net::Login { user: self.user.take().unwrap_or_else(|| usual.into()), secret });
         }
         match matches.subcommand()? {
             (name, _) if Action::has_subcommand(name) => {
@@ -227,6 +238,7 @@ fn run(action: Action, plugins: Plugins) -> Result {
         Action::Key(command) => block_on(keys::run(&command)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
         Action::Import(options) => block_on(import::run(&options, plugins)),
+        Action::Unlock(options) => block_on(unlock::run(options)),
         Action::Values(action) => values::run(&action),
         Action::Bench(command) => block_on(bench::run(*command)),
     }

@@ -20,9 +20,15 @@ pub(crate) fn redact(address: &str) -> String {
 /// Rewrites the address of a server outside the cluster so that it never receives this process's default
 /// login. A login in the address itself is kept.
 pub(crate) fn without_default_login(address: &str) -> String {
+    if address.contains('@') { address.to_owned() } else { with_login(address, "", "") }
+}
+
+/// `address` with this login instead of its own. Neither part may need percent-encoding.
+pub(crate) fn with_login(address: &str, user: &str, password: &str) -> String {
     let default = if tls::is_default() { "rediss" } else { "redis" };
     let (scheme, authority) = address.split_once("://").unwrap_or((default, address));
-    if authority.contains('@') { address.to_owned() } else { format!("{scheme}://:@{authority}") }
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    format!("{scheme}://{user}:{password}@{host}")
 }
 
 /// `endpoint` with its host and port replaced by `other`. The scheme and the login are kept.

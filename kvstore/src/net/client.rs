@@ -20,7 +20,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 use super::{
     address::{TLS_SCHEME, redact},
     error_code::{ErrorCode, TOO_MANY_CLIENTS},
-    login::{Login, default_login, split_login},
+    login::{Login, NODE_USER, default_login, split_login},
     tls,
 };
 use crate::resp::{Value, write::command};
@@ -263,7 +263,13 @@ impl Connection<Stream> {
         let mut connection = Self(FramedRead::new(stream, ReplyDecoder));
         let login = login.or(login_in_url.as_ref()).or(default_login());
         if let Some(Login { user, secret }) = login.filter(|login| !login.is_anonymous()) {
-            let reply = connection.call(&[b"AUTH", user.as_bytes(), secret.0.as_bytes()]).await?;
+            let mut reply = connection.call(&[b"AUTH", user.as_bytes(), secret.0.as_bytes()]).await?;
+            // A node lacks that login if it runs release 0.3.0, or has yet to get the password.
+            if user == NODE_USER
+                && matches!(&reply, Value::Error(it) if ErrorCode::of(it) == ErrorCode::WrongPass)
+            {
+                reply = connection.call(&[b"AUTH", b"default", secret.0.as_bytes()]).await?;
+            }
             if let Value::Error(reply) = reply {
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, LoginRejected(reply)));
             }

@@ -4,6 +4,9 @@ use std::sync::OnceLock;
 
 use paxos_server::Secret;
 
+/// The built-in user of the nodes' password. A node joins and is rebuilt as this user, whatever `default` may do.
+pub(crate) const NODE_USER: &str = "(node)";
+
 /// A user and its password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {

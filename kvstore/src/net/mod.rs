@@ -16,9 +16,9 @@ pub(crate) use paxos_server::{
     net::{Accepted, Acceptor, Duplex, ListenerKind, ListenerSet},
 };
 
-pub(crate) use self::login::default_login;
+pub(crate) use self::login::{NODE_USER, default_login};
 pub(crate) use self::{
-    address::{TLS_SCHEME, redact, with_host, without_default_login},
+    address::{TLS_SCHEME, redact, with_host, with_login, without_default_login},
     client::{CallError, connect, explain, from_json},
     error_code::TOO_MANY_CLIENTS,
     login::split_login,

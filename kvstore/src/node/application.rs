@@ -53,7 +53,6 @@ impl Application for Store {
         layout.groups = self.config.groups;
         layout.is_sharded = self.config.sharded;
         layout.log = "";
-        internal::record_peer_tls(&mut layout);
         layout.state = ValueDirectory::built_in_stores().collect();
         layout.peer_connections = open_files::peer_connections(&self.config);
         layout

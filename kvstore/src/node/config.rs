@@ -63,7 +63,7 @@ pub struct Config {
     /// Lets ports that other machines can reach serve without a password or a client certificate. Otherwise the node
     /// refuses to start with such a port, and runs in protected mode. A password is still enforced.
     pub allow_unauthenticated_access: bool,
-    /// Admits nodes that do not prove the password, as those of release 0.2.6 cannot.
+    /// Admits nodes that do not prove the password.
     pub allow_unauthenticated_peers: bool,
     /// A second password, which gives access only to the web page, the status, `INFO` and the metrics.
     pub monitor_password: Option<Secret>,

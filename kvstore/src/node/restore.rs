@@ -30,7 +30,7 @@ pub(super) fn load(config: &Config, opening: &mut Opening<'_>) -> Result<()> {
         startup.begin("saving the restored keys", 0);
         let keys: u64 = states.iter().map(|state| state.totals().keys).sum();
         prevent_eviction(config, &mut states);
-        admit_operator(config, &mut states);
+        give_password(config, &mut states);
         backup::begin_history(&mut states, config.platform.unix_time());
         backup::save_snapshots(snapshots, &member, states).map_err(Failure::error)?;
         tracing::info!(keys, "restored the backup");
@@ -107,17 +107,14 @@ fn with_states(
 
 /// Gives the restored default user this node's password, if it has one. A new one replaces those of the backup, which may
 /// have been revoked since.
-fn admit_operator(config: &Config, states: &mut [Store]) {
+fn give_password(config: &Config, states: &mut [Store]) {
     let password = &config.server.access.password.0;
     let Some(first) = states.first_mut().filter(|_| !password.is_empty()) else { return };
     let users = first.users().to_map();
     let Some(stored) = users.get(DEFAULT_USER) else { return };
     let mut user = User::from_stored(&TABLE.catalog, DEFAULT_USER, stored);
     if !user.has_password(password) {
-        let _ = user.apply("resetpass");
-    }
-    user.admit_operator(password);
-    if user.to_stored() != *stored {
+        user.set_plain_password(password);
         first.restore_users([(DEFAULT_USER.into(), user.to_stored())].into());
     }
 }

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use kvstore_engine::{Machine, NodeAddresses};
 use paxos::Read;
-use paxos_server::{Failure, admin::Stop, internal::peer_keyring, node::Starting};
-use paxos_transports::internal::Keyring;
+use paxos_server::{
+    Failure,
+    admin::Stop,
+    internal::{LastStart, last_start},
+    node::Starting,
+};
 
 use super::{
     config::Config,
@@ -23,7 +27,7 @@ use crate::{
     program::Result,
     resp::Limits,
     server::Server,
-    services::auth::GivenPassword,
+    services::{acl::random_password, auth::follow_password},
     settings::{Settings, Tuning},
     values::ValueStore,
 };
@@ -38,9 +42,7 @@ pub(crate) struct Serving {
     sharding: Option<Sharding>,
     /// Whether the node knows where to look for other members.
     has_seeds: bool,
-    /// `None` without a data directory.
-    password: Option<GivenPassword>,
-    keyring: Option<Keyring>,
+    last_start: LastStart,
 }
 
 impl Serving {
@@ -77,6 +79,9 @@ impl Serving {
         let _ = cluster.node.set(starting.local.clone());
         server.attach(Arc::downgrade(&starting.node));
         services.notifier.set_feed(feed.clone());
+        let last_start = last_start(starting);
+        let secret = last_start.secret(random_password(256).map_err(Failure::error)?);
+        services.auth.users.add_owner(&secret);
         if let Some(password) = &config.monitor_password {
             services.auth.users.add_monitor(password);
         }
@@ -94,19 +99,9 @@ impl Serving {
         }
         values.iter().for_each(|store| cluster.set_value_store(Arc::clone(store)));
         let sharding = Sharding::start(&config, starting, &server, feed, map)?;
-        let password = open_password(&config).await?;
-        services.auth.users.set_password_new(password.as_ref().is_some_and(GivenPassword::is_new));
+        services.auth.users.set_password_new(last_start.change().is_some());
         let has_seeds = !starting.seeds.is_empty();
-        Ok(Self {
-            server,
-            addresses,
-            config,
-            values,
-            sharding,
-            has_seeds,
-            password,
-            keyring: peer_keyring(starting),
-        })
+        Ok(Self { server, addresses, config, values, sharding, has_seeds, last_start })
     }
 
     /// Never returns.
@@ -129,11 +124,8 @@ impl Serving {
                     .await;
             local.request_stop(Stop::Repair(Failure::error(format!("node {node} must restart {why}"))));
         };
-        let is_settled = || self.keyring.as_ref().is_none_or(Keyring::is_settled);
-        let password =
-            self.password.as_ref().map(|it| it.apply(&services.auth, &*cluster.platform, is_settled));
         tokio::join!(
-            OptionFuture::from(password),
+            follow_password(&services.auth, &self.last_start),
             shutdown,
             stranded,
             OptionFuture::from(self.values.clone().map(maintain)),
@@ -144,14 +136,4 @@ impl Serving {
             cluster.replicas.for_each(|replica| poison::log_suspects(replica.group().clone())),
         );
     }
-}
-
-async fn open_password(config: &Config) -> Result<Option<GivenPassword>> {
-    if !config.storage.is_durable() {
-        return Ok(None);
-    }
-    let directory = config.data_dir.clone();
-    let password = config.server.access.password.clone();
-    let opened = config.platform.blocking(move || GivenPassword::open(&directory, &password)).await;
-    Ok(Some(opened.map_err(Failure::error)?))
 }

@@ -50,8 +50,7 @@ pub struct QuotaLimits {
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct UpgradeOptions {
     /// Keep rollback to the previous release possible. While any node runs with this flag, the cluster
-    /// version is not raised, and commands that need a newer one are rejected. After an upgrade from 0.2.6,
-    /// the peer port also stays open without the password
+    /// version is not raised, and commands that need a newer one are rejected
     #[arg(long, env = "KVSTORE_HOLD_LEVEL", help_heading = "Upgrades")]
     pub hold_level: bool,
 }
@@ -59,7 +58,7 @@ pub struct UpgradeOptions {
 /// The passwords of a node, and protected mode.
 #[derive(Clone, Debug, Default, Args)]
 pub struct AccessOptions {
-    /// A file whose first line is the password of the peer port and of the user `default`, the same on all nodes.
+    /// A file whose only line is the password of the peer port and of the user `default`, the same on all nodes.
     /// If the cluster stores a password for that user already, give that one
     #[arg(long, env = "KVSTORE_PASSWORD_FILE", value_name = "FILE", help_heading = "Access")]
     pub password_file: Option<PathBuf>,
@@ -70,16 +69,6 @@ pub struct AccessOptions {
     /// the default; the flag lets the ports for clients and HTTP open to other machines without --password-file
     #[arg(long, env = "KVSTORE_PROTECTED_MODE", help_heading = "Access")]
     pub protected_mode: bool,
-}
-
-impl AccessOptions {
-    /// Reads `password` from `password_file`, if that is set.
-    pub fn read(&mut self) -> Result<(), String> {
-        if let Some(file) = &self.password_file {
-            self.password = Secret::from_file(file).map_err(|error| error.to_string())?;
-        }
-        Ok(())
-    }
 }
 
 /// Limits on the unsent replies and unprocessed commands of clients that do not read.

@@ -1,6 +1,6 @@
 //! The password that a node is started with, and that of the default user.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use kvstore_testkit::{
     Cluster, HOST, eventually, run,
@@ -74,51 +74,87 @@ fn a_password_is_added_and_then_changed_one_node_at_a_time() {
 }
 
 #[test]
-fn only_a_changed_file_gives_the_default_user_its_password() {
+fn no_command_takes_the_password_of_the_nodes_from_the_default_user() {
     let mut cluster = Cluster::new(1, &[]);
     give(&mut cluster, "first");
     cluster.start_node(1);
-    execute(&cluster, 1, "first", "CONFIG SET requirepass second");
-    let record = cluster.data_dir(1).join("last-password");
-    // Release 0.2.6 has no such file.
-    for is_upgrade in [false, true] {
-        eventually("the record", || fs::metadata(&record));
-        if is_upgrade {
-            fs::remove_file(&record).unwrap();
-        }
-        restart(&mut cluster, 1);
-        wait_for_alarm(&mut execute(&cluster, 1, "second", "INCR n"), true);
-        assert!(is_rejected(&cluster, 1, "first"));
+    let mut client = execute(&cluster, 1, "first", "CONFIG SET requirepass first");
+    for line in [
+        "CONFIG SET requirepass second",
+        "CONFIG SET timeout 77 requirepass second",
+        "ACL SETUSER default resetpass >second",
+        "ACL SETUSER default >second <first",
+        "ACL SETUSER default reset",
+    ] {
+        assert!(client.say(line).contains("put the new one into --password-file"), "{line}");
     }
-
-    eventually("the record", || fs::metadata(&record));
-    execute(&cluster, 1, "second", "ACL SETUSER default reset");
-    give(&mut cluster, "third");
-    restart(&mut cluster, 1);
-    let mut operator = execute(&cluster, 1, "third", "ACL SETUSER default ~* &* +@all");
-    assert_eq!(operator.say("GET n"), r#"$1 "2""#);
-    wait_for_alarm(&mut operator, false);
+    assert!(!client.say("CONFIG GET timeout").contains("77"));
+    assert!(is_rejected(&cluster, 1, "second"));
+    execute(&cluster, 1, "first", "ACL SETUSER default reset on >first >second");
 }
 
 #[test]
-fn hold_level_keeps_the_peer_port_open_after_an_upgrade_from_0_2_6() {
-    let mut cluster = Cluster::new(1, &[]);
-    give(&mut cluster, "secret");
-    cluster.start_node(1);
-    execute(&cluster, 1, "secret", "INCR n");
+fn a_node_without_a_record_does_not_bring_back_a_password() {
+    let mut cluster = Cluster::start(1, &[]);
+    assert_eq!(Client::of_node(cluster.resp[0]).say("CONFIG SET requirepass second"), "+OK");
     assert!(cluster.terminate(1).success());
-    // Release 0.2.6 has no such file.
-    fs::remove_file(cluster.data_dir(1).join("peer-keys")).unwrap();
-
-    cluster.flags.push("--hold-level".into());
+    for name in ["last-start", "peer-keys"] {
+        fs::remove_file(cluster.data_dir(1).join(name)).unwrap();
+    }
+    give(&mut cluster, "first");
     cluster.start_node(1);
-    let logs = |cluster: &Cluster, text: &str| {
-        eventually(text, || cluster.log(1).contains(text).then_some(()).ok_or_else(|| cluster.log(1)));
-    };
-    logs(&cluster, "does not require the password yet, because this node holds a rollback open");
-    cluster.flags.pop();
+    let mut client = execute(&cluster, 1, "second", "INCR n");
+    wait_for_alarm(&mut client, true);
+    assert!(is_rejected(&cluster, 1, "first"));
+    assert_eq!(client.say("ACL SETUSER default off"), "+OK");
+    wait_for_alarm(&mut client, false);
+}
+
+#[test]
+fn a_disabled_default_user_stays_so_while_the_password_changes_and_a_node_joins() {
+    let mut cluster = Cluster::new(1, &[]);
+    give(&mut cluster, "first");
+    cluster.start_node(1);
+    execute(&cluster, 1, "first", "ACL SETUSER admin on >admin ~* +@all");
+    execute(&cluster, 1, "first", "ACL SETUSER default off");
+    give(&mut cluster, "second");
     restart(&mut cluster, 1);
-    logs(&cluster, "the peer port no longer accepts callers without the password");
+    let line = "the default user now has this node's new password";
+    eventually(line, || cluster.log(1).contains(line).then_some(()).ok_or_else(|| cluster.log(1)));
+    assert!(is_rejected(&cluster, 1, "second"));
+
+    let added = cluster.join_node();
+    eventually("the new node serves", || {
+        cluster.connect(added);
+        let mut admin = Client::of_node(cluster.resp[added - 1]);
+        let replies = [admin.say("AUTH admin admin"), admin.say("SET a b")];
+        if replies == ["+OK"; 2] { Ok(()) } else { Err(replies) }
+    });
+    assert!(!cluster.log(1).contains("stale_password"));
+}
+
+#[test]
+fn the_files_of_a_node_let_an_operator_back_in() {
+    let cluster = Cluster::start(1, &[]);
+    let mut client = Client::of_node(cluster.resp[0]);
+    assert_eq!([client.say("SET a b"), client.say("ACL SETUSER default off")], ["+OK"; 2]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
+    let unlock = |directory: &Path| {
+        run(&["unlock", "admin", "--data-dir", directory.to_str().unwrap(), "--endpoints", &endpoint])
+    };
+    let other = Cluster::start(1, &[]);
+    for directory in [cluster.directory.path(), &other.data_dir(1)] {
+        assert!(!unlock(directory).status.success());
+    }
+
+    let unlocked = eventually("unlock", || {
+        let output = unlock(&cluster.data_dir(1));
+        if output.status.success() { Ok(output.stdout) } else { Err(output) }
+    });
+    let mut admin = Client::of_node(cluster.resp[0]);
+    assert!(admin.say("GET a").starts_with("-NOAUTH"));
+    assert_eq!(admin.say(&format!("AUTH admin {}", str::from_utf8(&unlocked).unwrap().trim())), "+OK");
+    assert_eq!(admin.say("GET a"), r#"$1 "b""#);
 }
 
 #[test]
@@ -139,6 +175,14 @@ fn a_restore_gives_the_default_user_the_password_of_the_new_cluster() {
         give(&mut restored, "given");
         restored.flags.extend(["--restore".into(), backup]);
         (1..=3).for_each(|node| restored.start_node(node));
+        if rules.starts_with("off") {
+            eventually("default is off", || is_rejected(&restored, 1, "given").then_some(()).ok_or(()));
+            eventually("default is on", || {
+                let mut ann = Client::of_node(restored.resp[0]);
+                let replies = [ann.say("AUTH ann any"), ann.say("ACL SETUSER default on")];
+                if replies == ["+OK"; 2] { Ok(()) } else { Err(replies) }
+            });
+        }
         for node in 1..=3 {
             assert_eq!(execute(&restored, node, "given", "INCR n").say("GET card"), r#"$4 "4111""#);
             assert!(Client::of_node(restored.resp[node - 1]).say("GET card").starts_with("-NOAUTH"));

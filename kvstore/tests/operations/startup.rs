@@ -115,9 +115,11 @@ fn ports_in_use_are_named_in_the_error() {
 
 #[test]
 fn an_address_of_another_machine_is_not_said_to_be_in_use() {
+    let password = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&password, "secret").unwrap();
     // Reserved for documentation, and only bound.
     for (flag, value) in [("--resp", "192.0.2.1:7001"), ("--cluster", "1=192.0.2.1:7101")] {
-        let flags = Flags::new().with(flag, value).with("--password-file", "Cargo.toml");
+        let flags = Flags::new().with(flag, value).with("--password-file", password.path().to_str().unwrap());
         flags.refused(1, &["an address of this machine"]);
     }
 }

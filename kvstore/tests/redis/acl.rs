@@ -99,7 +99,7 @@ fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
 fn a_new_cluster_can_require_a_password_from_the_start() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("password");
-    std::fs::write(&file, "\u{feff}first line\r\nsecond\r\n").unwrap();
+    std::fs::write(&file, "\u{feff}first line\r\n\r\n").unwrap();
     let flags = ["--storage", "memory", "--password-file", file.to_str().unwrap()];
     let cluster = Cluster::start_without_waiting(3, &flags);
     let error = eventually("the node listens", || {

@@ -62,23 +62,6 @@ fn before_cluster_version_4_a_setting_applies_to_one_node_until_it_restarts() {
 }
 
 #[test]
-fn a_password_file_that_the_stored_password_overrides_is_reported() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, "first").unwrap();
-    let cluster = Cluster::start_without_waiting(1, &["--password-file", file.path().to_str().unwrap()]);
-    eventually("the node listens", || std::net::TcpStream::connect((HOST.ip(), cluster.resp[0])));
-    eventually("logging in", || {
-        Some(Client::of_node(cluster.resp[0]).say("AUTH first")).filter(|it| it != "+OK").map_or(Ok(()), Err)
-    });
-    let is_reported = || cluster.log(1).contains("stale_password");
-    assert!(!is_reported());
-    let mut client = Client::of_node(cluster.resp[0]);
-    client.say("AUTH first");
-    assert_eq!(client.say("CONFIG SET requirepass second"), "+OK");
-    eventually("the alarm is raised", || is_reported().then_some(()).ok_or("not yet"));
-}
-
-#[test]
 #[ignore = "needs tools"]
 fn values_are_parsed_and_reported_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };

@@ -250,7 +250,13 @@ impl Conversion {
             let Some((name, rules)) = directive.args.split_first() else { continue };
             has_default = name == DEFAULT_USER;
             let password = self.password.as_ref().filter(|_| has_default).map(|password| &*password.0);
-            let (rules, losses) = users::convert(rules, has_all_channels, &denials, password);
+            let (user, mut losses) = users::convert(rules, has_all_channels, &denials, password);
+            if password
+                .is_some_and(|it| user.is_enabled() && user.has_any_password() && !user.has_password(it))
+            {
+                losses.push("it also accepts requirepass, which is the nodes' password".into());
+            }
+            let rules = if has_default { users::rules_of_default(user) } else { users::rules(&user) };
             losses.iter().for_each(|loss| self.record_loss(directive, loss));
             self.commands.push(["ACL", "SETUSER", name].map(String::from).into_iter().chain(rules).collect());
         }

@@ -99,11 +99,21 @@ fn users_never_gain_permissions() {
         [
             r#"ACL SETUSER ann reset on nopass "~it\'s:*" resetchannels -@all +get "(~b resetchannels -@all +set)""#,
             "ACL SETUSER bob reset off nopass ~* resetchannels +@all",
-            "ACL SETUSER default reset on nopass ~* &* +@all",
+            "ACL SETUSER default resetkeys resetchannels clearselectors -@all on nopass ~* &* +@all",
         ]
     );
     assert!(conversion.losses[0].contains("user ann: the rule '+graph.query' is dropped"));
     assert!(conversion.losses[1].contains("user bob: the user is disabled"));
+}
+
+#[test]
+fn a_default_user_without_a_login_is_turned_off_and_keeps_the_password_of_the_nodes() {
+    for rules in ["off", "off nopass", "on"] {
+        assert_eq!(
+            commands(&convert(&format!("user default {rules}"))),
+            ["ACL SETUSER default resetkeys resetchannels clearselectors -@all off resetchannels -@all"]
+        );
+    }
 }
 
 #[test]
@@ -121,9 +131,7 @@ fn hidden_commands_are_denied_to_every_user_and_selector() {
     else {
         panic!("expected one command");
     };
-    assert!(
-        default.starts_with("ACL SETUSER default reset on #") && default.ends_with("-flushall -kv.backup")
-    );
+    assert!(default.contains(" on #") && default.ends_with("-flushall -kv.backup"));
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub(super) fn convert(
     has_all_channels: bool,
     denials: &[String],
     password: Option<&str>,
-) -> (Vec<String>, Vec<String>) {
+) -> (User, Vec<String>) {
     let mut user = User::new(&TABLE.catalog, 0);
     let mut losses = Vec::new();
     let mut is_disabled = false;
@@ -65,5 +65,21 @@ pub(super) fn convert(
     if is_disabled {
         let _ = user.apply("off");
     }
-    (join_selectors(format!("reset {user}").split(' ')), losses)
+    (user, losses)
+}
+
+/// The rules that make any user equal to `user`.
+pub(super) fn rules(user: &User) -> Vec<String> {
+    join_selectors(format!("reset {user}").split(' '))
+}
+
+/// Like [`rules`], for the default user. They leave it the nodes' password, which no command removes.
+pub(super) fn rules_of_default(mut user: User) -> Vec<String> {
+    if !user.is_enabled() && user.is_nopass() {
+        let _ = user.apply("resetpass");
+    }
+    if !user.is_nopass() && !user.has_any_password() {
+        let _ = user.apply("off");
+    }
+    join_selectors(format!("resetkeys resetchannels clearselectors -@all {user}").split(' '))
 }

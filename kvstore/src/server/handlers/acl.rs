@@ -11,7 +11,7 @@ use crate::{
     resp::{Args, excerpt, is, number, write},
     server::context::{ALWAYS, Context, HandlerResult, Row, run_async},
     services::{
-        acl::{Selector, User, categories},
+        acl::{Selector, User, categories, random_password},
         catalog::Subcommand,
     },
 };
@@ -126,12 +126,7 @@ fn generated(args: Args<'_>) -> Result<String, RequestError> {
         _ => return Err(RequestError::wrong_arity("acl|genpass")),
     };
     let bits = usize::try_from(bits).ok().filter(|bits| (1..=4096).contains(bits)).ok_or_else(|| invalid!("ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096"))?;
-    let mut random = vec![0; bits.div_ceil(8)];
-    getrandom::fill(&mut random)
-        .map_err(|error| invalid!("cannot read the system's random number generator: {error}"))?;
-    let mut text = number::hexadecimal(&random);
-    text.truncate(bits.div_ceil(4));
-    Ok(text)
+    random_password(bits).map_err(|why| invalid!("{why}"))
 }
 
 fn describe(user: &User, reply: &mut BytesMut) {

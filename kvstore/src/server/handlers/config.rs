@@ -98,7 +98,10 @@ async fn set(env: Env<'_>, args: Args<'_>) -> HandlerResult {
             Effect::Password if new == HIDDEN_PASSWORD => {
                 return Err(failed("that is the placeholder of CONFIG GET; pass the password itself"));
             }
-            Effect::Password => password = Some(new),
+            Effect::Password => {
+                env.services.auth.check_requirepass(new).map_err(failed)?;
+                password = Some(new);
+            }
             // Some tools set a read-only setting to its current value.
             Effect::Startup if new.eq_ignore_ascii_case(&value(env, setting)) => {}
             _ => changes

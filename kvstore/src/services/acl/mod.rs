@@ -11,7 +11,7 @@ mod user;
 
 pub(crate) use self::{
     access::{Access, Provisional},
-    password::{hexadecimal_hash, may_contain_password},
+    password::{may_contain_password, random_password},
     selector::Selector,
     user::{DEFAULT_USER, User, join_selectors},
 };

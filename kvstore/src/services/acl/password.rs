@@ -14,9 +14,14 @@ pub(super) fn hash(password: &[u8]) -> Hash {
     Sha256::digest(password).into()
 }
 
-/// The hash as `ACL LIST` shows it.
-pub(crate) fn hexadecimal_hash(password: &str) -> String {
-    hexadecimal(&hash(password.as_bytes()))
+/// `bits` random bits in hexadecimal.
+pub(crate) fn random_password(bits: usize) -> Result<String, String> {
+    let mut random = vec![0; bits.div_ceil(8)];
+    getrandom::fill(&mut random)
+        .map_err(|error| format!("cannot read the system's random number generator: {error}"))?;
+    let mut text = hexadecimal(&random);
+    text.truncate(bits.div_ceil(4));
+    Ok(text)
 }
 
 /// Compares in constant time.

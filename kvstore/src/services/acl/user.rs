@@ -127,15 +127,6 @@ impl User {
         Ok(())
     }
 
-    /// Lets an operator log in with `password`, and restore any other permission.
-    pub(crate) fn admit_operator(&mut self, password: &str) {
-        self.is_enabled = true;
-        self.add_plain_password(password);
-        if !self.may_run_subcommand("acl", "setuser") {
-            self.root.apply("+acl|setuser").expect("the rule is valid");
-        }
-    }
-
     /// Applies these rules, which deny commands, to all of its selectors.
     pub(crate) fn restrict(&mut self, denials: &[String]) {
         for selector in [&mut self.root].into_iter().chain(&mut self.selectors) {
@@ -147,9 +138,19 @@ impl User {
         self.add_password(password::hash(password.as_bytes()));
     }
 
+    /// Makes this its only password.
+    pub(crate) fn set_plain_password(&mut self, password: &str) {
+        self.passwords.clear();
+        self.add_plain_password(password);
+    }
+
     /// Whether this is one of its passwords, even if it is disabled.
     pub(crate) fn has_password(&self, password: &str) -> bool {
         self.passwords.contains(&password::hash(password.as_bytes()))
+    }
+
+    pub(crate) const fn has_any_password(&self) -> bool {
+        !self.passwords.is_empty()
     }
 
     fn add_password(&mut self, hash: Hash) {
@@ -178,6 +179,10 @@ impl User {
         let matches =
             self.passwords.iter().fold(false, |found, known| found | password::are_equal(known, &hash));
         self.is_enabled && (self.is_nopass || matches)
+    }
+
+    pub(crate) const fn is_enabled(&self) -> bool {
+        self.is_enabled
     }
 
     pub(crate) const fn is_nopass(&self) -> bool {

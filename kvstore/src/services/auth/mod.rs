@@ -5,6 +5,7 @@
 //! It changes or shows data only under a [`lease`] on that copy. Until a user is stored, the only one is `default`,
 //! which has all permissions.
 
+mod built_in;
 mod given;
 mod guarded;
 mod lease;
@@ -17,7 +18,8 @@ mod throttle;
 mod users;
 
 pub(crate) use self::{
-    given::GivenPassword,
+    built_in::OWNER_USER,
+    given::follow_password,
     guarded::{guards_reply, guards_start},
     replication::{Auth, USER_REQUEST},
     revocation::{NEWER_USERS_REQUEST, RELOAD_USERS_REQUEST, offer_users},

@@ -49,6 +49,9 @@ const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
 
 const STALE_PASSWORD: &str = "the default user does not have the password that this node was started with, but that \
     password protects the peer port; put the current one into --password-file, and restart the nodes one at a time";
+const KEEPS_PASSWORD: &str = "the default user's password is that of the nodes, and also protects the peer port, so no \
+    command removes it; to change it, put the new one into --password-file, and restart the nodes one at a time. To keep \
+    clients from using it, run ACL SETUSER default off";
 const NOT_ENFORCED: RequestError = RequestError::Unknown(
     "the change is stored, but too few nodes have confirmed it, so others may still use the old permissions; repeat it",
 );
@@ -390,7 +393,7 @@ impl Auth {
     /// Looks up a user; `None` if this node cannot tell. Monitoring must work on a node that starts without a
     /// majority, so this falls back to the local replica.
     async fn local_user(&self, name: &str) -> Option<Lookup> {
-        if self.users.are_known() || self.users.monitor(name).is_some() {
+        if self.users.are_known() || self.users.built_in(name).is_some() {
             return Some(self.users.find(name));
         }
         let status = self.cluster.replicas.first()?.status().await;
@@ -448,10 +451,22 @@ impl Auth {
         Ok(user.map_or_default(|user| user.to_stored()))
     }
 
+    /// Fails if `CONFIG SET requirepass` with `password` would seem to revoke the nodes' password.
+    pub(crate) fn check_requirepass(&self, password: &str) -> Result<(), &'static str> {
+        if self.users.password().is_some_and(|given| given != password) {
+            Err(KEEPS_PASSWORD)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Creates or changes a user on all nodes.
     pub(crate) async fn set_user(&self, name: &str, rules: &[String]) -> Result<(), RequestError> {
         if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c == '\0') {
             return Err(invalid!("Usernames can't contain spaces or null characters"));
+        }
+        if self.users.built_in(name).is_some() {
+            return Err(invalid!("the user '{name}' is built in, and cannot be changed"));
         }
         let rules = join_selectors(rules.iter().map(String::as_str));
         if let Some(open) = rules.iter().find(|rule| rule.starts_with('(') && !rule.ends_with(')')) {
@@ -464,8 +479,8 @@ impl Auth {
         let change = |users: &BTreeMap<String, Arc<User>>| {
             // Older nodes would drop the ID when they change the user.
             let id = if self.cluster.version.active() < ClusterVersion::V4 { 0 } else { fastrand::u64(1..) };
-            let mut user =
-                users.get(name).map_or_else(|| User::new(self.users.catalog, id), |user| User::clone(user));
+            let before = users.get(name);
+            let mut user = before.map_or_else(|| User::new(self.users.catalog, id), |user| User::clone(user));
             for rule in &rules {
                 // A password is not repeated in the error.
                 let quoted = excerpt(if rule.starts_with(['>', '<']) { &rule[..1] } else { rule }.as_bytes());
@@ -478,6 +493,12 @@ impl Auth {
                      without it first"
                 ));
             }
+            if name == DEFAULT_USER
+                && before.is_some_and(|before| self.users.has_given_password(before))
+                && !self.users.has_given_password(&user)
+            {
+                return Err(invalid!("{KEEPS_PASSWORD}"));
+            }
             Ok(vec![(name.to_owned(), user.to_stored())])
         };
         let (_, revision) = self.change_users(change).await?;
@@ -485,27 +506,19 @@ impl Auth {
     }
 
     /// Gives the default user the node's [new password](super::given).
-    pub(super) async fn store_given_password(&self) -> Result<(), RequestError> {
-        let Some(password) = self.users.password() else { return Ok(()) };
-        let revision = self.change_default(|user| user.admit_operator(password)).await?;
+    pub(super) async fn add_given_password(&self, password: &str) -> Result<(), RequestError> {
+        let revision = self.change_default(|user| user.add_plain_password(password)).await?;
         if self.follow_change().await < revision {
             return Err(NOT_ENFORCED);
         }
         self.install(|users| users.set_password_new(false));
-        tracing::info!(
-            "the default user now has this node's new password, is enabled and may run ACL SETUSER"
-        );
+        tracing::info!("the default user now has this node's new password");
         Ok(())
     }
 
-    /// Leaves the default user only the node's password, unless an operator has replaced that meanwhile.
-    pub(super) async fn remove_other_passwords(&self) -> Result<(), RequestError> {
-        let remove = |user: &mut User| {
-            if let Some(password) = self.users.password().filter(|password| user.has_password(password)) {
-                let _ = user.apply("resetpass").and_then(|()| user.apply(&format!(">{password}")));
-            }
-        };
-        self.change_default(remove).await.map(drop)
+    /// Leaves the default user only the node's password.
+    pub(super) async fn remove_other_passwords(&self, password: &str) -> Result<(), RequestError> {
+        self.change_default(|user| user.set_plain_password(password)).await.map(drop)
     }
 
     /// Stores the default user if it is new or `change` changes it. Returns the revision of the users.

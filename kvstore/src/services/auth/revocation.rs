@@ -25,7 +25,7 @@ use crate::{
     resp::{Value, number, write},
 };
 
-/// The reply is the revision that the node has loaded afterwards. Release 0.2.6 replies `OK`.
+/// The reply is the revision that the node has loaded afterwards.
 pub(crate) const RELOAD_USERS_REQUEST: &[u8] = b"reload-users";
 /// Takes a revision. The reply is `OK`, or newer users as `revision (name rules)*`.
 pub(crate) const NEWER_USERS_REQUEST: &[u8] = b"newer-users";
@@ -187,8 +187,7 @@ pub(super) async fn enforce<F: Future<Output = u64>>(
             return is_loaded || reload().await >= revision;
         }
         let Ok(reply) = cluster.calls.call(node, &[RELOAD_USERS_REQUEST]).await else { return false };
-        &reply[..] == write::OK
-            || matches!(Reply::of(&reply), Reply::Integer(loaded) if loaded as u64 >= revision)
+        matches!(Reply::of(&reply), Reply::Integer(loaded) if loaded as u64 >= revision)
     };
     let has_loaded = &has_loaded;
     let load = |node: NodeId| async move {

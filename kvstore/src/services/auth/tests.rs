@@ -148,13 +148,35 @@ fn a_node_with_a_password_serves_no_anonymous_client_whatever_is_stored() {
 }
 
 #[test]
-fn a_new_password_admits_the_operator_only_until_it_is_stored() {
+fn a_new_password_works_before_it_is_stored_and_changes_no_permission() {
+    for (rules, is_enabled) in [("on >other -@all", true), ("off >other -@all", false)] {
+        let users = Users::new(catalog(), &Secret("given".into()), false, Tuned::new(128));
+        users.set_password_new(true);
+        users.install(snapshot(1, DEFAULT_USER, rules));
+        let default = users.find(DEFAULT_USER).unwrap();
+        assert_eq!(default.accepts(b"given"), is_enabled);
+        assert!(!default.may_run_subcommand("acl", "setuser"));
+        assert!(!users.is_password_stale() && !users.stored().users[DEFAULT_USER].has_password("given"));
+        users.set_password_new(false);
+        assert_eq!((users.accept(DEFAULT_USER, b"given"), users.is_password_stale()), (false, is_enabled));
+    }
+}
+
+#[test]
+fn the_built_in_user_of_the_nodes_can_join_but_neither_read_nor_grant() {
     let users = Users::new(catalog(), &Secret("given".into()), false, Tuned::new(128));
-    users.set_password_new(true);
-    users.install(snapshot(1, DEFAULT_USER, "off >other -@all"));
-    let default = users.find(DEFAULT_USER).unwrap();
-    assert!(default.accepts(b"given") && default.may_run_subcommand("acl", "setuser"));
-    assert!(!users.is_password_stale() && !users.stored().users[DEFAULT_USER].has_password("given"));
-    users.set_password_new(false);
-    assert!(!users.accept(DEFAULT_USER, b"given") && users.is_password_stale());
+    users.install(snapshot(1, DEFAULT_USER, "off"));
+    let mut session = local_session();
+    assert!(users.authenticate(&mut session, crate::net::NODE_USER, b"given"));
+    for (line, is_allowed) in [
+        ("KV.STATUS", true),
+        ("KV.MEMBER ADD 4 db4:7101", true),
+        ("KV.MEMBER REMOVE 1", false),
+        ("KV.BACKUP BEGIN", false),
+        ("ACL SETUSER default on", false),
+        ("GET a", false),
+    ] {
+        let checked = parsed(line, |spec, args| users.check(&mut session, spec, args));
+        assert_eq!(checked.is_ok(), is_allowed, "{line}");
+    }
 }

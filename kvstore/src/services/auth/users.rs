@@ -14,13 +14,14 @@ use paxos::metrics::Counter;
 use tokio::time::Instant;
 
 use super::{
+    built_in::{self, MONITOR_USER, OWNER_USER},
     lease::Lease,
     log::Log,
     throttle::{Delays, Throttle},
 };
 use crate::{
     coordinator::{RequestError, invalid},
-    net::Secret,
+    net::{NODE_USER, Secret},
     resp::Args,
     services::{
         acl::{Access, DEFAULT_USER, Provisional, User},
@@ -29,9 +30,6 @@ use crate::{
     },
     settings::Tuned,
 };
-
-/// The user of `--monitor-password-file`. It is never stored, so it needs no majority and is in no backup.
-const MONITOR_USER: &str = "(monitor)";
 
 pub(super) const LOGIN_REQUIRED: RequestError = RequestError::NoAuth("Authentication required.");
 const USER_REMOVED: RequestError = RequestError::NoAuth("this user has been removed");
@@ -53,6 +51,10 @@ pub(crate) struct Users {
     is_password_new: AtomicBool,
     /// [`MONITOR_USER`], if the node has that flag.
     monitor: OnceLock<Arc<User>>,
+    /// [`NODE_USER`], if the node has a password.
+    node: Option<Arc<User>>,
+    /// [`OWNER_USER`].
+    owner: OnceLock<Arc<User>>,
     pub(crate) protected_mode: bool,
 }
 
@@ -101,24 +103,30 @@ impl Users {
             password: (!password.0.is_empty()).then(|| password.clone()),
             is_password_new: AtomicBool::default(),
             monitor: OnceLock::new(),
+            node: (!password.0.is_empty()).then(|| built_in::node(catalog, &password.0)),
+            owner: OnceLock::new(),
             protected_mode,
         }
     }
 
     /// Adds the user of `--monitor-password-file`.
     pub(crate) fn add_monitor(&self, password: &Secret) {
-        self.monitor.get_or_init(|| {
-            let mut user = User::initial(self.catalog, Some(&password.0));
-            for rule in ["resetkeys", "resetchannels", "-@all", "+info", "+kv.status"] {
-                user.apply(rule).expect("the rule is valid");
-            }
-            Arc::new(user)
-        });
+        self.monitor.get_or_init(|| built_in::monitor(self.catalog, &password.0));
     }
 
-    /// The user of `--monitor-password-file`, if `name` is its name.
-    pub(crate) fn monitor(&self, name: &str) -> Option<Arc<User>> {
-        self.monitor.get().filter(|_| name == MONITOR_USER).cloned()
+    /// Adds the user of `kvstore unlock`.
+    pub(crate) fn add_owner(&self, secret: &str) {
+        self.owner.get_or_init(|| built_in::owner(self.catalog, secret));
+    }
+
+    /// The [built-in user](built_in) of this name, if the node has it.
+    pub(super) fn built_in(&self, name: &str) -> Option<Arc<User>> {
+        match name {
+            MONITOR_USER => self.monitor.get().cloned(),
+            NODE_USER => self.node.clone(),
+            OWNER_USER => self.owner.get().cloned(),
+            _ => None,
+        }
     }
 
     /// The user that these credentials are meant for. As in a service, the monitoring password goes with any name,
@@ -157,7 +165,7 @@ impl Users {
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<Arc<User>> {
-        self.monitor(name).or_else(|| self.read().snapshot.users.get(name).cloned())
+        self.built_in(name).or_else(|| self.read().snapshot.users.get(name).cloned())
     }
 
     /// Adopts `snapshot` unless it is outdated: concurrent refreshes can finish in any order.
@@ -190,9 +198,7 @@ impl Users {
     pub(super) fn default_in_force(&self, stored: &Arc<User>) -> Arc<User> {
         let Some(password) = self.password() else { return Arc::clone(stored) };
         let mut user = User::clone(stored);
-        if self.is_password_new.load(Relaxed) {
-            user.admit_operator(password);
-        } else if user.is_nopass() {
+        if self.is_password_new.load(Relaxed) || user.is_nopass() {
             user.add_plain_password(password);
         }
         Arc::new(user)
@@ -223,10 +229,14 @@ impl Users {
         self.password.as_ref().map(|password| &*password.0)
     }
 
-    /// Whether the default user lacks the password that the node was started with.
+    /// Whether `default`, the default user, has the password that the node was started with, if there is one.
+    pub(super) fn has_given_password(&self, default: &User) -> bool {
+        self.password().is_none_or(|password| default.is_nopass() || default.has_password(password))
+    }
+
+    /// Whether clients log in as the default user, but not with the password that the node was started with.
     pub(super) fn is_password_stale(&self) -> bool {
-        let both = self.password().zip(self.find(DEFAULT_USER));
-        both.is_some_and(|(password, user)| !user.has_password(password))
+        self.find(DEFAULT_USER).is_some_and(|user| user.is_enabled() && !self.has_given_password(&user))
     }
 
     /// Whether clients are the default user without a password.

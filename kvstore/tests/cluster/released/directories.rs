@@ -215,7 +215,7 @@ fn the_data_of_0_3_0_opens_whole() {
 #[test]
 fn the_files_and_the_log_entries_that_0_3_0_has_added_are_read() {
     let directory = unpack("2d3f1573", &["password"]);
-    // The default user gets a new password only if `last-password` records another one.
+    // The default user gets a new password only if `peer-keys` records another one.
     let (node, mut client) = start(&directory.path().join("password"), "--storage wal", Some("second"));
     // These lines show that the node has read `peer-keys` and `origin`.
     for line in ["no longer accepts the previous password", "the copied files may vote"] {
