@@ -264,7 +264,9 @@ fn the_library_version_waits_for_a_node_of_the_last_release_even_while_it_is_dow
     cluster.stop(1);
     cluster.run(1, current, &[]);
     expect(&cluster, 1, Some("node 3 has not stated its version"));
-    cluster.run(3, current, &[]);
+    cluster.run(3, current, &["--hold-level"]);
+    expect(&cluster, 1, Some("node 3 holds a rollback open"));
+    cluster.replace(3, current, &[]);
     expect(&cluster, 2, None);
     cluster.replace(3, &released, &[]);
     expect(&cluster, 1, Some("node 3 runs an older release"));
@@ -345,6 +347,26 @@ fn a_cluster_with_a_password_is_upgraded_and_rolled_back_under_load() {
     cluster.run(3, &released, &password);
     cluster.all_are_ready();
     cluster.replicas_agree();
+}
+
+#[cfg(feature = "wal")]
+#[test]
+fn a_cluster_with_tls_between_nodes_is_upgraded_and_rolled_back_under_load() {
+    let Some(released) = released() else { return };
+    let current = Path::new(program());
+    let directory = tempfile::tempdir().unwrap();
+    let set = directory.path().to_str().unwrap();
+    assert!(kvstore_testkit::run(&["certs", set, "--nodes", &HOST.to_string()]).status.success());
+    let files = [("cert", "node-1.crt"), ("key", "node-1.key"), ("ca", "ca.crt")];
+    let flags = files.map(|(flag, name)| format!("--tls-{flag}={set}/{name}"));
+    // Without `--tls-peers`, each release starts only if the directory shows that the node has used TLS.
+    let flags = flags.each_ref().map(String::as_str);
+    let mut cluster = Mixed::start_as("", current, "wal", &flags);
+    let load = begin(&cluster);
+    for program in [&released, current, &released] {
+        (1..=3).for_each(|node| cluster.replace(node, program, &flags));
+    }
+    end(&cluster, load);
 }
 
 #[cfg(feature = "wal")]

@@ -160,8 +160,6 @@ kinds! {
     ClientLimit = "client_limit", Warning;
     /// An HTTP port refuses or ends calls, because its clients hold as much memory as they may.
     ClientMemory = "client_memory", Warning;
-    /// Clients need no password, although they probably should.
-    NoPassword = "no_password", Warning;
     /// Clients can no longer log in with the node's password, which still protects its peer port.
     StalePassword = "stale_password", Warning;
     /// For a program's own alarms.

@@ -33,9 +33,7 @@ use super::{
 use crate::{
     lock::locked,
     socket::{
-        self, Stream,
-        keyring::Key,
-        proof,
+        self, Stream, proof,
         verdict::{self, HandshakeError},
     },
 };
@@ -274,15 +272,9 @@ async fn dial(config: &ClientConfig, address: &str) -> Result<framing::Stream, H
     }
     if keyring.has_password() {
         let preamble = preamble(VERSION_WITH_PROOF, false);
-        match begin(address, &preamble).await {
-            Ok(mut socket) => {
-                proof::offer(&mut socket, keyring, &preamble).await?;
-                return Ok(Box::new(Stream::from(socket)));
-            }
-            // The node may run release 0.2.6.
-            Err(HandshakeError::Refused(_)) if keyring.accepts(Key::NONE) => {}
-            Err(error) => return Err(error),
-        }
+        let mut socket = begin(address, &preamble).await?;
+        proof::offer(&mut socket, keyring, &preamble).await?;
+        return Ok(Box::new(Stream::from(socket)));
     }
     Ok(Box::new(Stream::from(begin(address, &preamble(VERSION, false)).await?)))
 }

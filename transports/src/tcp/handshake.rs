@@ -24,7 +24,7 @@
 //!
 //! If the acceptor has a password, the caller gives a [proof](crate::socket::proof), whose prologue is the three
 //! messages before it. After an answer, a caller that needs a password from the other side gives one whose prologue is
-//! that answer. Release 0.2.6 neither gives nor takes proofs.
+//! that answer.
 //!
 //! Release 0.1.0 sends 0 for the 1, and the answer of a release up to 0.2.1 ends before the storage id. Both are refused.
 //! Otherwise, all releases up to 0.2.6 send the same handshake, so the node recognizes the older ones by their frames.
@@ -49,7 +49,7 @@ const HAS_RUN_ID: u8 = 1;
 const HAS_PASSWORD: u8 = 1;
 const OWNS_ADDRESS: u8 = 1;
 const PROOF_FOLLOWS: u8 = 2;
-const TOO_OLD: &str = "runs a release before 0.2.6: upgrade all nodes to 0.2.6 first";
+const TOO_OLD: &str = "runs a release before 0.3.0: upgrade all nodes to 0.3.0 first";
 /// Without the magic.
 const HELLO_BYTES: usize = 36;
 /// The first byte of every TLS connection. No plaintext handshake starts with it.

@@ -335,7 +335,6 @@ fn backup_replicas(cluster: &Cluster, args: Args<'_>) -> Result<Vec<Arc<Replica>
     let replica = |group| {
         let replica =
             if cluster.sharding.is_on() { cluster.serving(group) } else { cluster.replicas.get(group) };
-        // The command line of release 0.2.6 recognizes these words.
         let advice = "the cluster is sharded; use 'kvstore backup save'";
         replica.ok_or_else(|| invalid!("this node has no replica of group {group}: {advice}"))
     };

@@ -208,7 +208,7 @@ async fn invalid_callers_are_refused_with_a_reason_and_do_not_affect_peers() {
         (hello(wire::VERSION + 1, 0, CLUSTER, 9, 2), "protocol versions 3 to 3, this node 2"),
         (hello(wire::VERSION, 0, CLUSTER, 9, 3), "expects node 3, but this is node 2"),
         ([&hello(wire::VERSION, 0, CLUSTER, 2, 2), RUN].concat(), "claims to be node 2"),
-        (FIRST_HELLO.to_vec(), "node 9 runs a release before 0.2.6: upgrade all nodes to 0.2.6 first"),
+        (FIRST_HELLO.to_vec(), "node 9 runs a release before 0.3.0: upgrade all nodes to 0.3.0 first"),
         (hello(wire::VERSION, 9, CLUSTER, 9, 2), "wants lane 9"),
     ];
     for (count, (words, expected)) in strangers.into_iter().enumerate() {
@@ -279,7 +279,7 @@ async fn the_introduction_of_an_old_release_is_refused_with_advice() {
             stream.write_all(&[b"PxMe\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\0", ids].concat()).await.unwrap();
         };
         let (received, ()) = tokio::join!(tcp::introduction(&address, TIMEOUT), answer);
-        let advises = received.err().map(|error| error.to_string().contains("to 0.2.6 first"));
+        let advises = received.err().map(|error| error.to_string().contains("to 0.3.0 first"));
         assert_eq!(advises, is_refused.then_some(true));
     }
 }

@@ -15,7 +15,7 @@ use super::{
     failover::{Effect, with_failover},
     membership::Goal,
     outcome::{Outcome, Reason},
-    protocol::{CallFailure, FailureKind, Protocol, from_json},
+    protocol::{CallFailure, Protocol, from_json},
     report::Report,
     request::{Action, Request},
 };
@@ -206,7 +206,6 @@ impl Client {
     /// Asks all endpoints for their status, concurrently.
     pub(crate) async fn ask_all(&self) -> Vec<Answer> {
         let answers = join_all(self.endpoints.iter().map(|it| self.protocol.status(it, self.timeout))).await;
-        let answers = answers.into_iter().map(|answer| answer.and_then(CallFailure::if_too_old));
         self.endpoints.iter().map(|it| self.protocol.redact(it)).zip(answers).collect()
     }
 
@@ -235,14 +234,6 @@ impl Client {
             .collect();
         Vec::from_iter(others)
     }
-}
-
-/// Fails if a node is too old, for requests that such a node might accept and then ignore.
-pub(crate) fn refuse_old_nodes(answers: &[Answer]) -> Result<()> {
-    let mut failures = answers.iter().filter_map(|(_, answer)| answer.as_ref().err());
-    failures
-        .find(|it| it.kind == FailureKind::TooOld)
-        .map_or(Ok(()), |it| Err(Failure::error(it.to_string())))
 }
 
 /// The outcome of a drain, which ends with the node's removal from the first group.

@@ -13,7 +13,6 @@ use super::report::{AlarmReport, GroupReport, Report};
 
 pub(crate) struct Diagnosis<'a> {
     report: &'a Report,
-    typed_alarms: &'a [AlarmReport],
     /// Those that the node has reported, and that this release knows.
     conditions: SmallMap<u32, Condition>,
 }
@@ -23,19 +22,15 @@ impl<'a> Diagnosis<'a> {
         let known = |(group, condition): (&String, _)| {
             Some((group.parse().ok()?, Condition::deserialize(condition).ok()?))
         };
-        Self {
-            report,
-            typed_alarms: report.alarm_details.as_deref().unwrap_or_default(),
-            conditions: report.conditions.iter().filter_map(known).collect(),
-        }
+        Self { report, conditions: report.conditions.iter().filter_map(known).collect() }
     }
 
     pub(crate) fn alarms_of(&self, kind: AlarmKind) -> impl Iterator<Item = &AlarmReport> {
-        self.typed_alarms.iter().filter(move |alarm| alarm.kind == kind.name())
+        self.alarm_details.iter().filter(move |alarm| alarm.kind == kind.name())
     }
 
     pub(crate) fn first_of(&self, severity: Severity) -> Option<&AlarmReport> {
-        self.typed_alarms.iter().find(|alarm| alarm.kind().is_some_and(|kind| kind.severity() == severity))
+        self.alarm_details.iter().find(|alarm| alarm.kind().is_some_and(|kind| kind.severity() == severity))
     }
 
     pub(crate) fn condition(&self, group: &GroupReport) -> Condition {

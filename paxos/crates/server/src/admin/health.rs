@@ -399,10 +399,7 @@ fn list(nodes: &[u64], conjunction: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::{
-        protocol::CallFailure,
-        report::{AlarmReport, Report},
-    };
+    use crate::admin::report::{AlarmReport, Report};
 
     const PROGRAM: Program = Program::new("test");
 
@@ -431,7 +428,7 @@ mod tests {
             AlarmReport { kind: kind.name().into(), group, peer: None, text: "it is reworded".into() };
         let sentence = sentences::write(PROGRAM, &alarm);
         report.alarms.push(sentence.clone());
-        report.alarm_details.get_or_insert_default().push(alarm);
+        report.alarm_details.push(alarm);
         sentence
     }
 
@@ -487,23 +484,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_before_0_2_6_is_refused_and_named_as_the_cause_of_an_outage() {
+    fn a_refused_old_node_is_named_as_the_cause_of_an_outage() {
         let mut all = three(None);
         let alarm = raise(&mut all[0], AlarmKind::PeerTooOld);
         assert!(check(&all[..1], Health::Down, "").ends_with(&format!("; on node 1, {alarm}")));
         all[0].groups[0].members[1..].iter_mut().for_each(|member| member.alive = Some(false));
         let text = check(&all[..1], Health::Down, "");
         assert!(text.contains("may also be running") && !text.contains("bootstrap"), "{text}");
-        assert!(CallFailure::if_too_old(all[1].clone()).is_ok());
-        all[1].alarm_details = None;
-        assert!(CallFailure::if_too_old(all.remove(1)).unwrap_err().to_string().contains("to 0.2.6 first"));
     }
 
     #[test]
     fn the_kinds_and_conditions_of_a_later_release_are_tolerated() {
         let mut all = three(Some(1));
         let alarm = AlarmReport { kind: "later".into(), group: None, peer: None, text: "new".into() };
-        all[1].alarm_details = Some(vec![alarm]);
+        all[1].alarm_details = vec![alarm];
         all[1].alarms.push("new".into());
         all[1].conditions.insert("0".into(), serde_json::json!({"name": "later"}));
         let read: Vec<Report> = serde_json::from_value(serde_json::json!(all)).unwrap();

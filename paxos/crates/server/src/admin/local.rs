@@ -89,7 +89,7 @@ impl LocalNode {
             disk: seen.disk,
             traffic: seen.traffic.into(),
             leader_changes: seen.leader_changes.into(),
-            alarm_details: Some(alarms),
+            alarm_details: alarms,
             conditions: conditions
                 .map(|(id, condition)| (id.to_string(), serde_json::json!(condition)))
                 .collect(),

@@ -16,7 +16,7 @@ use paxos::{
 use serde::de::DeserializeOwned;
 
 use super::{
-    client::{Client, exit_status, refuse_old_nodes},
+    client::{Client, exit_status},
     context::Context,
     outcome::{Outcome, Reason},
     protocol::CallFailure,
@@ -126,7 +126,6 @@ impl Client {
     pub(crate) async fn maintain(&self, node: u64, duration: Duration) -> Result<Caveats> {
         let survey = Self { timeout: self.timeout.min(SURVEY_TIMEOUT), ..self.clone() }.whole_cluster().await;
         let answers = survey.ask_all().await;
-        refuse_old_nodes(&answers)?;
         let reports: Vec<_> = answers.iter().flat_map(|(_, answer)| answer).collect();
         let needed_by = if duration.is_zero() { BTreeSet::new() } else { needing(node, &reports) };
         let cluster = Self { group: None, timeout: self.timeout, ..survey };

@@ -72,24 +72,12 @@ pub enum FailureKind {
     Rejected,
     /// The node has refused the connection, because it has too many clients. Another one may succeed.
     ClientLimit,
-    /// The node runs a release before 0.2.6.
-    TooOld,
 }
 
 impl CallFailure {
     /// A failure with a one-line message.
     pub fn new(kind: FailureKind, text: impl Display) -> Self {
         Self { kind, text: text.to_string() }
-    }
-
-    /// Refuses the report of a release before 0.2.6, which would seem to have no alarms.
-    pub(crate) fn if_too_old(report: Report) -> Result<Report, Self> {
-        if report.alarm_details.is_some() {
-            return Ok(report);
-        }
-        let advice = "upgrade all nodes to 0.2.6 first, with the program of that release";
-        let text = format!("node {} runs a release of the library before 0.2.6: {advice}", report.node_id);
-        Err(Self::new(FailureKind::TooOld, text))
     }
 
     pub(crate) const fn is_reply(&self) -> bool {

@@ -102,9 +102,8 @@ pub struct Report {
     /// The recent leader changes that this node has seen, oldest first.
     #[serde(default)]
     pub leader_changes: Vec<LeaderChange>,
-    /// The alarms with their kinds. A release before 0.2.6 omits it, and is refused.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) alarm_details: Option<Vec<AlarmReport>>,
+    /// The alarms with their kinds.
+    pub(crate) alarm_details: Vec<AlarmReport>,
     /// The [`Condition`](paxos::node::Condition) of each replica that does not serve, by group. A later release may have more.
     #[serde(default)]
     pub(crate) conditions: BTreeMap<String, serde_json::Value>,

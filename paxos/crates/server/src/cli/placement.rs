@@ -8,10 +8,7 @@ use paxos::NodeId;
 
 use super::options::{ClientOptions, OutputFormat};
 use crate::{
-    admin::{
-        GroupPlacement, PlacementChange, PlacementReport, Protocol,
-        client::{Client, refuse_old_nodes},
-    },
+    admin::{GroupPlacement, PlacementChange, PlacementReport, Protocol, client::Client},
     failure::{Exit, Result},
     terminal::{Table, block_on, or_dash, print, print_line},
 };
@@ -90,7 +87,6 @@ impl PlacementCommand {
 
 /// `given`, or else the present voters of `group`. The node rejects a group that is not in the map.
 async fn pinned_nodes(client: &Client, group: u32, given: &[u64]) -> Result<Vec<NodeId>> {
-    refuse_old_nodes(&client.ask_cluster().await)?;
     let groups = client.place(PlacementChange::default()).await?.groups;
     let present = groups.iter().find(|it| it.group == group).filter(|_| given.is_empty());
     Ok(present.map_or(given, |it| &it.voters).iter().copied().map(NodeId).collect())

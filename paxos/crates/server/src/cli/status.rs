@@ -32,7 +32,6 @@ fn error_state(error: &CallFailure) -> &'static str {
         FailureKind::PermissionDenied => "permission denied",
         FailureKind::Unavailable => "not ready",
         FailureKind::ClientLimit => "refuses clients",
-        FailureKind::TooOld => "too old",
         _ if error.is_reply() => "error",
         _ => "unreachable",
     }

@@ -14,7 +14,7 @@ use paxos::{
 use serde_json::{Value, json};
 
 use crate::{
-    admin::{CallFailure, Diagnosis, Report, Verdict, sentences, witnesses},
+    admin::{Diagnosis, Report, Verdict, sentences, witnesses},
     program::Program,
 };
 
@@ -88,7 +88,6 @@ pub(crate) async fn overview<F: Future<Output = Result<Report, String>> + Send>(
     let fetch = &fetch;
     let fetch = |id: u64| async move {
         let status = fetch(NodeId(id), REPORT_TIMEOUT).await?;
-        let status = CallFailure::if_too_old(status).map_err(|error| error.to_string())?;
         if status.node_id == id {
             Ok(status)
         } else {
