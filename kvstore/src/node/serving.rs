@@ -5,12 +5,7 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use kvstore_engine::{Machine, NodeAddresses};
 use paxos::Read;
-use paxos_server::{
-    Failure,
-    admin::Stop,
-    internal::{LastStart, last_start},
-    node::Starting,
-};
+use paxos_server::{Failure, admin::Stop, internal::last_start, node::Starting};
 
 use super::{
     config::Config,
@@ -42,7 +37,6 @@ pub(crate) struct Serving {
     sharding: Option<Sharding>,
     /// Whether the node knows where to look for other members.
     has_seeds: bool,
-    last_start: LastStart,
 }
 
 impl Serving {
@@ -82,6 +76,8 @@ impl Serving {
         let last_start = last_start(starting);
         let secret = last_start.secret(random_password(256).map_err(Failure::error)?);
         services.auth.users.add_owner(&secret);
+        services.auth.users.set_password_new(last_start.change().is_some());
+        let _ = services.auth.last_start.set(last_start);
         if let Some(password) = &config.monitor_password {
             services.auth.users.add_monitor(password);
         }
@@ -99,9 +95,8 @@ impl Serving {
         }
         values.iter().for_each(|store| cluster.set_value_store(Arc::clone(store)));
         let sharding = Sharding::start(&config, starting, &server, feed, map)?;
-        services.auth.users.set_password_new(last_start.change().is_some());
         let has_seeds = !starting.seeds.is_empty();
-        Ok(Self { server, addresses, config, values, sharding, has_seeds, last_start })
+        Ok(Self { server, addresses, config, values, sharding, has_seeds })
     }
 
     /// Never returns.
@@ -125,7 +120,7 @@ impl Serving {
             local.request_stop(Stop::Repair(Failure::error(format!("node {node} must restart {why}"))));
         };
         tokio::join!(
-            follow_password(&services.auth, &self.last_start),
+            follow_password(&services.auth),
             shutdown,
             stranded,
             OptionFuture::from(self.values.clone().map(maintain)),

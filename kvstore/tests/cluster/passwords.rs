@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use kvstore_testkit::{
-    Cluster, HOST, eventually, run,
+    Cluster, HOST, eventually, http, run,
     wire::{Client, command},
 };
 
@@ -63,6 +63,17 @@ fn a_password_is_added_and_then_changed_one_node_at_a_time() {
         execute(&cluster, node % 3 + 1, "first", "INCR n");
         restart(&mut cluster, node);
         (1..=3).for_each(|other| _ = execute(&cluster, other, "second", "INCR n"));
+        if node == 1 {
+            // It is ready only once the others have connected to it.
+            eventually("node 1 is ready", || match http::get(cluster.http[0], "/readyz") {
+                Ok(response) if response.status == 200 => Ok(()),
+                _ => Err(cluster.log(1)),
+            });
+            for (other, line) in [(1, "ACL SETUSER default <first"), (3, "ACL SETUSER default <second")] {
+                let reply = execute(&cluster, other, "second", "INCR n").say(line);
+                assert!(reply.contains("the nodes have different passwords"), "{line}: {reply}");
+            }
+        }
     }
     for node in 1..=3 {
         eventually("the old password ends", || {

@@ -111,6 +111,11 @@ impl Keyring {
         self.0.earlier.borrow().clone()
     }
 
+    /// Whether a peer is connected that has another current password than this node.
+    pub fn has_differing_peer(&self) -> bool {
+        locked(&self.0.peers).values().any(|password| *password == PeerPassword::Earlier)
+    }
+
     /// Stops accepting an earlier key, and closes the connections that rest on it.
     pub fn retire(&self, key: Key) {
         self.0.earlier.send_modify(|earlier| earlier.retain(|it| *it != key));

@@ -99,7 +99,7 @@ fn users_never_gain_permissions() {
         [
             r#"ACL SETUSER ann reset on nopass "~it\'s:*" resetchannels -@all +get "(~b resetchannels -@all +set)""#,
             "ACL SETUSER bob reset off nopass ~* resetchannels +@all",
-            "ACL SETUSER default resetkeys resetchannels clearselectors -@all on nopass ~* &* +@all",
+            "ACL SETUSER default resetkeys resetchannels clearselectors -@all on ~* &* +@all",
         ]
     );
     assert!(conversion.losses[0].contains("user ann: the rule '+graph.query' is dropped"));

@@ -73,12 +73,11 @@ pub(super) fn rules(user: &User) -> Vec<String> {
     join_selectors(format!("reset {user}").split(' '))
 }
 
-/// Like [`rules`], for the default user. They leave it the nodes' password, which no command removes.
+/// Like [`rules`], for the default user. They leave it the nodes' password, or the lack of one.
 pub(super) fn rules_of_default(mut user: User) -> Vec<String> {
-    if !user.is_enabled() && user.is_nopass() {
+    if user.is_nopass() {
         let _ = user.apply("resetpass");
-    }
-    if !user.is_nopass() && !user.has_any_password() {
+    } else if !user.has_any_password() {
         let _ = user.apply("off");
     }
     join_selectors(format!("resetkeys resetchannels clearselectors -@all {user}").split(' '))

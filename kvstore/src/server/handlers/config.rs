@@ -124,7 +124,9 @@ async fn set(env: Env<'_>, args: Args<'_>) -> HandlerResult {
 async fn reset(env: Env<'_>, names: Args<'_>) -> HandlerResult {
     let settings = names.from(0).map(|name| find("RESET", name)).collect::<Result<Vec<_>, _>>()?;
     if settings.iter().any(|setting| matches!(setting.effect, Effect::Password)) {
-        return Err(invalid!("requirepass cannot be reset; change it with CONFIG SET"));
+        return Err(invalid!(
+            "requirepass cannot be reset; change it with CONFIG SET, or in --password-file if the nodes have that"
+        ));
     }
     env.services.config.reset(&settings).await
 }

@@ -149,6 +149,10 @@ impl User {
         self.passwords.contains(&password::hash(password.as_bytes()))
     }
 
+    pub(crate) fn has_passwords_of(&self, other: &Self) -> bool {
+        other.passwords.iter().all(|hash| self.passwords.contains(hash))
+    }
+
     pub(crate) const fn has_any_password(&self) -> bool {
         !self.passwords.is_empty()
     }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use paxos_server::internal::{LastStart, PasswordChange};
+use paxos_server::internal::PasswordChange;
 use tokio::time::sleep;
 
 use super::replication::Auth;
@@ -13,7 +13,8 @@ use super::replication::Auth;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Stores a new password, and removes those that it replaces once all members have it.
-pub(crate) async fn follow_password(auth: &Auth, last_start: &LastStart) {
+pub(crate) async fn follow_password(auth: &Auth) {
+    let Some(last_start) = auth.last_start.get() else { return };
     let Some((change, password)) = last_start.change().zip(auth.users.password()) else { return };
     while auth.add_given_password(password).await.is_err() {
         sleep(RETRY_DELAY).await;

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -14,6 +14,7 @@ use paxos::{
     internal::GroupExt as _,
     node::{GroupStatus, PoisonState, Read},
 };
+use paxos_server::internal::LastStart;
 use tokio::time::Instant;
 
 use super::{
@@ -48,7 +49,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
 
 const STALE_PASSWORD: &str = "the default user does not have the password that this node was started with, but that \
-    password protects the peer port; put the current one into --password-file, and restart the nodes one at a time";
+    password protects the peer port; give it to that user with CONFIG SET requirepass, or if it is revoked, put the \
+    user's present password into --password-file and restart the nodes one at a time";
 const KEEPS_PASSWORD: &str = "the default user's password is that of the nodes, and also protects the peer port, so no \
     command removes it; to change it, put the new one into --password-file, and restart the nodes one at a time. To keep \
     clients from using it, run ACL SETUSER default off";
@@ -62,6 +64,7 @@ const WITHHELD: RequestError = RequestError::Unknown(
 #[derive(Debug)]
 pub(crate) struct Auth {
     pub(crate) users: Users,
+    pub(crate) last_start: OnceLock<LastStart>,
     cluster: Arc<Cluster>,
     coordinator: Arc<Coordinator>,
     clients: Arc<Clients>,
@@ -83,6 +86,7 @@ impl Auth {
         users.lease.set_wall_clock(move || platform.unix_time());
         Self {
             users,
+            last_start: OnceLock::new(),
             cluster,
             coordinator,
             clients,
@@ -487,22 +491,28 @@ impl Auth {
                 user.apply(rule)
                     .map_err(|reason| invalid!("Error in ACL SETUSER modifier '{quoted}': {reason}"))?;
             }
-            if name == DEFAULT_USER && has_nopass && user.is_nopass() && self.users.password().is_some() {
-                return Err(invalid!(
-                    "this node was started with a password, so the default user needs one; restart the nodes \
-                     without it first"
-                ));
-            }
-            if name == DEFAULT_USER
-                && before.is_some_and(|before| self.users.has_given_password(before))
-                && !self.users.has_given_password(&user)
-            {
-                return Err(invalid!("{KEEPS_PASSWORD}"));
+            if let Some(before) = before.filter(|_| name == DEFAULT_USER) {
+                self.check_default(before, &user, has_nopass)?;
             }
             Ok(vec![(name.to_owned(), user.to_stored())])
         };
         let (_, revision) = self.change_users(change).await?;
         self.enforce(revision).await
+    }
+
+    /// Fails if a change of the default user would seem to revoke a password that a peer port still accepts.
+    fn check_default(&self, before: &User, after: &User, has_nopass: bool) -> Result<(), RequestError> {
+        let why = if has_nopass && after.is_nopass() && self.users.password().is_some() {
+            "this node was started with a password, so the default user needs one; restart the nodes without it first"
+        } else if self.users.has_given_password(before) && !self.users.has_given_password(after) {
+            KEEPS_PASSWORD
+        } else if !after.has_passwords_of(before) && self.last_start.get().is_some_and(LastStart::is_changing)
+        {
+            "the nodes have different passwords, and the default user keeps its own until all have been restarted with one"
+        } else {
+            return Ok(());
+        };
+        Err(invalid!("{why}"))
     }
 
     /// Gives the default user the node's [new password](super::given).

@@ -58,6 +58,22 @@ fn nodes_that_have_never_voted_use_a_corrected_address_or_id() {
 }
 
 #[test]
+fn a_node_that_the_mistyped_list_has_omitted_uses_the_corrected_one() {
+    let mut cluster = Cluster::new(3, &[]);
+    let peer = cluster.peer(3);
+    let mistyped = list(&cluster, &format!("4={peer}"));
+    [1, 2]
+        .into_iter()
+        .for_each(|node| start_waiting(&mut cluster, node, &mistyped, &["--cluster-id", "shop"]));
+    start_with(&mut cluster, 3, &["--cluster", &mistyped, "--cluster-id", "shop", "--peer", &peer]);
+    eventually("node 3 has stored its cluster", || fs::metadata(cluster.data_dir(3).join("identity")));
+    (1..=3).for_each(|node| cluster.kill(node));
+    let members = cluster.members();
+    (1..=3).for_each(|node| start_with(&mut cluster, node, &["--cluster", &members, "--cluster-id", "shop"]));
+    assert_forms(&cluster);
+}
+
+#[test]
 fn a_corrected_node_waits_until_the_others_are_corrected_too() {
     let mut cluster = Cluster::new(3, &[]);
     let mistyped = list(&cluster, &format!("3={}", unused_address()));

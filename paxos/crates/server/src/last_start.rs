@@ -187,6 +187,11 @@ impl LastStart {
         self.keyring.earlier().iter().all(|key| *key == Key::NONE)
     }
 
+    /// Whether the cluster is known to accept another password than this node's on a peer port.
+    pub fn is_changing(&self) -> bool {
+        !self.is_settled() || self.keyring.has_differing_peer()
+    }
+
     /// Records that the application has followed the change.
     pub fn end_change(&self) {
         self.records().0.change = None;
@@ -202,7 +207,7 @@ impl LastStart {
         let text = state_file::read_sealed(&root.join(RECORD))?;
         let record = text.and_then(|text| serde_json::from_slice::<Record>(text.as_bytes()).ok());
         record.and_then(|record| record.secret).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::NotFound, "no node of this release has recorded its start there")
+            io::Error::new(io::ErrorKind::NotFound, "it is not the data directory of a node of this release")
         })
     }
 }

@@ -38,7 +38,7 @@ pub(super) async fn run(local: &LocalNode, view: &dyn View, last_start: &LastSta
             let obstacle = obstacle(key, last_start.is_opened, &others)
                 .or_else(|| (!is_complete).then(|| "this node has not caught up yet".into()));
             match obstacle {
-                Some(why) if open.is_none() || key == Key::NONE => open = Some(describe(key, &why)),
+                Some(why) if open.is_none() || key == Key::NONE => open = Some(describe(key, keyring, &why)),
                 Some(_) => {}
                 None => retire(keyring, key),
             }
@@ -81,9 +81,11 @@ fn obstacle(key: Key, is_opened: bool, others: &Members) -> Option<String> {
     })
 }
 
-fn describe(key: Key, obstacle: &str) -> String {
+fn describe(key: Key, keyring: &Keyring, obstacle: &str) -> String {
     let what = if key == Key::NONE {
         "does not require the password yet"
+    } else if keyring.keys().first() == Some(&Key::NONE) {
+        "is open, as this node was started without a password, and still accepts the earlier one"
     } else {
         "still accepts an earlier password"
     };

@@ -28,6 +28,7 @@ use tokio::runtime::Handle;
 use super::super::{
     bootstrap::{self, Origin},
     discovery::{self, RETRY_DELAY},
+    rebuild::KEPT,
     setup::Setup,
 };
 use crate::{
@@ -78,7 +79,11 @@ fn plan(setup: &Setup) -> Option<(Manifest, Manifest)> {
     let groups = setup.groups.unwrap_or(stored.groups);
     let cluster = bootstrap::cluster_id(setup.program, name.as_deref(), members, groups);
     let new = Manifest { cluster, name, groups, ..bootstrap::initial_member(setup, members) };
-    let is_from_list = !stored.members.is_empty() && stored.backup.is_none() && stored.tokens.is_empty();
+    // A node that the list has omitted has become a joiner. So has a rebuilt one, whose list may be outdated.
+    let was_omitted =
+        members.contains_key(&config.id) && config.join.is_empty() && !config.data_dir.join(KEPT).exists();
+    let is_from_list =
+        (!stored.members.is_empty() || was_omitted) && stored.backup.is_none() && stored.tokens.is_empty();
     let has_same_stores = (&stored.storage, stored.witness) == (&new.storage, new.witness);
     let is_correction = is_from_list
         && has_same_stores
