@@ -48,13 +48,12 @@ impl Setup {
         if !self.config.storage.is_durable() {
             return Ok(());
         }
-        if !Manifest::path(self.program, directory).exists() {
-            begin_first_start(directory)?;
-            self.last_start
-                .save()
-                .map_err(|error| StartError::DirectoryIo("write to", directory.clone(), error))?;
+        if Manifest::path(self.program, directory).exists() {
+            return manifest.write(self.program, directory);
         }
-        manifest.write(self.program, directory)
+        begin_first_start(directory)?;
+        manifest.write(self.program, directory)?;
+        self.last_start.save().map_err(|error| StartError::DirectoryIo("write to", directory.clone(), error))
     }
 
     /// Opens what this node of `cluster` has to load, and names it. Blocks.

@@ -2,7 +2,7 @@
 //!
 //! | entry | contents |
 //! |---|---|
-//! | `PROGRAM.json` | the manifest, which is written before any of the following but `first-start` and `last-start` |
+//! | `PROGRAM.json` | the manifest, which is written before any of the following but `first-start` |
 //! | [`Layout::log`], `snapshots/` | the library's stores |
 //! | [`Layout::state`] | the application's files |
 //! | `first-start` | present until the node has its log and any restored data |
@@ -26,6 +26,7 @@ use crate::{
     config::NodeConfig,
     error::StartError,
     failure::{Failure, Result},
+    last_start,
     manifest::{Manifest, is_first_start},
     restore::Phase,
 };
@@ -196,8 +197,10 @@ fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
     let node = &setup.config;
     let root = &setup.config.data_dir;
     let log = log_path(layout, root, setup.is_witness);
-    let traces =
-        TRACES.iter().flat_map(|name| [root.join(name), log.join(name)]).filter(|path| path.exists());
+    // A rebuild leaves the record of the last start in place.
+    let records = last_start::FILES.iter().filter(|_| !root.join(KEPT).exists());
+    let traces = TRACES.iter().chain(records).flat_map(|name| [root.join(name), log.join(name)]);
+    let traces = traces.filter(|path| path.exists());
     let Some(found) = data(layout, root).into_iter().chain(traces).next() else {
         return check_not_nested(setup).map(|()| false);
     };
