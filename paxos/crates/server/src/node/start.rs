@@ -31,6 +31,7 @@ use crate::{
     config::{Config, PeerPort, Review},
     error::StartError,
     failure::{Failure, Result},
+    last_start,
     manifest::{Manifest, ManifestFile},
     net::{self, PeerTls},
     node_context::NodeContext,
@@ -237,7 +238,10 @@ impl Start<'_> {
                 && is_loading
                 && matches!(claim.discard_unfinished_restore(&layout), Ok(true))
             {
-                let _ = fs::remove_file(Manifest::path(setup.program, &claim.root));
+                let records = last_start::FILES.map(|name| claim.root.join(name));
+                for file in records.into_iter().chain([Manifest::path(setup.program, &claim.root)]) {
+                    let _ = fs::remove_file(file);
+                }
             }
             opened.map(|(stores, is_stored)| (application, stores, is_stored))
         };
