@@ -90,6 +90,7 @@ impl Record {
             release: env!("CARGO_PKG_VERSION").into(),
             uses_tls: Some(uses_tls),
             change: self.change.max(change),
+            secret: self.secret.filter(|_| change.is_none()),
             ..self
         }
     }
@@ -197,7 +198,8 @@ impl LastStart {
         self.records().0.change = None;
     }
 
-    /// A secret by which a client proves that it can read the data directory. The first start keeps `random`.
+    /// A secret by which a client proves that it can read the data directory. `random` becomes the secret at
+    /// the first start and with each new password, so a change of the password also revokes leaked copies.
     pub fn secret(&self, random: String) -> String {
         self.records().0.secret.get_or_insert(random).clone()
     }
@@ -325,12 +327,13 @@ mod tests {
     }
 
     #[test]
-    fn the_secret_outlasts_a_restart() {
+    fn the_secret_outlasts_a_restart_but_not_a_new_password() {
         let root = tempfile::tempdir().unwrap();
         let first = start(root.path(), "");
         assert_eq!(first.secret("first".into()), "first");
         first.save().unwrap();
-        assert_eq!(start(root.path(), "a").secret("second".into()), "first");
+        assert_eq!(start(root.path(), "").secret("second".into()), "first");
         assert_eq!(LastStart::read_secret(root.path()).unwrap(), "first");
+        assert_eq!(start(root.path(), "a").secret("third".into()), "third");
     }
 }
