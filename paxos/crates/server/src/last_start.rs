@@ -2,7 +2,7 @@
 //!
 //! Only an intact record lets a node accept more than its settings say, so a lost, damaged or edited file opens nothing.
 //!
-//! Release 0.3.0 keeps these facts in [`KEYS`], [`TLS`] and [`PASSWORD`]. The first two are written before the record,
+//! Release 0.3.0 keeps this record in [`KEYS`], [`TLS`] and [`PASSWORD`]. The first two are written before the record,
 //! for a rollback. If they differ from it, they are therefore newer.
 
 use std::{

@@ -241,7 +241,7 @@ impl Round<'_> {
         result
     }
 
-    /// Updates this node's address if its start has decided that, and otherwise tells the operator how to.
+    /// Updates this node's address if a move is pending, and otherwise logs the command that does.
     async fn update_address(&self) {
         let Some(first) = self.groups.first() else { return };
         let Some(kind) = self.task.pending_move.filter(|_| !self.task.is_move_over.load(Relaxed)) else {
