@@ -8,13 +8,15 @@ pub use crate::support::{SmallMap, SmallSet};
 pub use crate::{
     cluster::version::LibraryVersions,
     node::ext::{GroupExt, NodeExt, distort_monotonic_clock, is_clock_paused},
-    sessions::batcher::{Batcher, Link, Outcomes, Submitted},
+    sessions::batcher::{Batcher, Link, Outcomes},
     support::tasks,
     typed::group::TypedGroup,
 };
 #[cfg(feature = "std")]
 pub use crate::{
-    recovery::poison::scope::replay_run, state_machine::interpreter::Interpreter, support::directory,
+    recovery::poison::scope::replay_run,
+    state_machine::{interpreter::Interpreter, packing::Packing},
+    support::directory,
 };
 
 #[cfg(feature = "std")]
@@ -41,7 +43,11 @@ pub mod digests {
 #[cfg(feature = "runtime")]
 pub mod service {
     pub use crate::service::{
-        client::{endpoint::poll, handle::endpoint, leader_history::LeaderHistory},
+        client::{
+            endpoint::poll,
+            handle::{batched_handle, endpoint},
+            leader_history::LeaderHistory,
+        },
         machine::{
             MachineExt,
             executor::Executor,

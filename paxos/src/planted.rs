@@ -74,6 +74,7 @@ bugs! {
     PlacementTrustsStaleMap,
     PlacementWithoutFence,
     PrepareWaitsForOwnDisk,
+    QueryJoinsConfirmation,
     QueryOvertakesCalls,
     QuiescesWithoutConfirmation,
     RefusalShiftsReplies,

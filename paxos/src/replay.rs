@@ -3,23 +3,20 @@
 //! [`replay`] restores a state machine from the newest intact snapshot, and then applies the log that follows
 //! it. No quorum is consulted, so the last entries may not have been chosen; see [`Replayed`].
 
-use alloc::{
-    string::{String, ToString},
-    vec::Vec,
-};
+use alloc::string::{String, ToString};
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::{
-    core::batch,
     recovery::{
         digest::RecordedDigest,
+        entries::commands_of,
         poison::{self, Cause, Progress, Skips, scope},
     },
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore, checkpoint},
     state_machine::{ApplyCommand, Chosen, MachineError, Persistent, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},
-    types::{Accepted, EntryKind, GroupId, Slot},
+    types::{Accepted, GroupId, Slot},
 };
 
 /// Maximum bytes of entries per storage read.
@@ -112,19 +109,7 @@ pub async fn replay(
             if slot != upto.next() {
                 break;
             }
-            let mut commands = Vec::new();
-            // A malformed batch is skipped by every replica.
-            if entry.kind == EntryKind::Commands
-                && let Ok(batch) = batch::decode(&entry.payload)
-            {
-                let first_time = batch.commands.into_iter().filter(|command| origins.admit(command.id));
-                commands.extend(first_time.map(|command| ApplyCommand {
-                    slot,
-                    ballot: batch.ballot,
-                    id: command.id,
-                    payload: command.payload,
-                }));
-            }
+            let mut commands = commands_of(slot, &entry, &mut origins, machine.packing());
             if slot > machine.applied() {
                 gap = poison_at(slot, &commands, &progress, &skips);
                 if gap.is_some() {

@@ -7,6 +7,8 @@ mod error;
 mod forward;
 mod interface;
 pub(crate) mod interpreter;
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+pub(crate) mod packing;
 mod persistent;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code, unreachable_pub))]
 pub(crate) mod replies;

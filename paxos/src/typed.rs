@@ -103,7 +103,7 @@ pub use self::{
     service::{Dispatcher, FeedFilter, Service},
 };
 pub(crate) use self::{
-    group::{check_command, decode_query},
+    group::{check_command, decode_query, encode_small_query},
     service::IF_DUE,
 };
 use crate::{

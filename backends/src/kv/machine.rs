@@ -109,7 +109,7 @@ impl<S: KvService> Executor for KvMachine<S> {
     }
 
     fn kept_reply(&self, call: &Call<'_>) -> Option<Bytes> {
-        let key = record::reply_key(call.logged.slot, call.logged.id);
+        let key = record::reply_key(call.logged.slot, call.id);
         let stored = View::of(&self.store.shared).ok()?.read(&key).ok()??;
         Some(stored.slice_ref(record::unseal(&key, &stored).ok()?))
     }
@@ -181,7 +181,7 @@ impl<S: KvService> KvMachine<S> {
                 return failure.map_or(Ok(Err(error)), Err);
             }
             if self.engine.is_durable && call.keeps_reply {
-                transaction.keep_reply(call.logged, replies.last());
+                transaction.keep_reply(call, replies.last());
             }
         }
         transaction.forget_replies(&self.replies)?;

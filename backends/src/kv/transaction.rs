@@ -8,8 +8,11 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    ApplyCommand, Slot,
-    internal::{service::KeptReplies, stored},
+    Slot,
+    internal::{
+        service::{Call, KeptReplies},
+        stored,
+    },
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -155,8 +158,8 @@ impl Transaction {
         Ok(outcome)
     }
 
-    pub(super) fn keep_reply(&mut self, command: &ApplyCommand, reply: &[u8]) {
-        let key = record::reply_key(command.slot, command.id);
+    pub(super) fn keep_reply(&mut self, call: &Call<'_>, reply: &[u8]) {
+        let key = record::reply_key(call.logged.slot, call.id);
         let record = record::seal(&key, reply.into());
         self.view.pending[0].insert(key.into(), Some(record));
     }

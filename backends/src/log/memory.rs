@@ -265,6 +265,10 @@ impl Storage for Memory {
         let disk = &mut *disk;
         check(&disk.groups, &batch)?;
         apply(&mut disk.groups, &batch.ops);
+        // Without another handle to the disk, nobody can make it crash.
+        if Arc::strong_count(&self.disk.0) == 1 {
+            return Ok(());
+        }
         disk.unsynced.push(batch.ops);
         if batch.sync {
             for ops in disk.unsynced.drain(..) {

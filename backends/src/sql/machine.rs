@@ -130,7 +130,7 @@ impl<S: SqlService> Executor for SqlMachine<S> {
     }
 
     fn kept_reply(&self, call: &Call<'_>) -> Option<Bytes> {
-        Some(self.readers.view().ok()?.run(async |db| replies::find(db, call.logged).await).ok()?.into())
+        Some(self.readers.view().ok()?.run(async |db| replies::find(db, call).await).ok()?.into())
     }
 
     fn release_replies(&mut self, commands: &[(Slot, ProposalId)]) {
@@ -278,7 +278,7 @@ impl<S: SqlService> SqlMachine<S> {
                     continue 'batch;
                 }
                 if call.keeps_reply {
-                    self.write(watch, |writer| writer.keep_reply(call.logged, replies.last()))?;
+                    self.write(watch, |writer| writer.keep_reply(call, replies.last()))?;
                 }
             }
             let kept = std::mem::take(&mut self.kept);

@@ -1,19 +1,19 @@
 //! The table of [kept replies](KeptReplies). The first command with an idempotency key creates it. Its rows differ
 //! between replicas.
 
-use paxos::{ApplyCommand, internal::service::KeptReplies};
+use paxos::internal::service::{Call, KeptReplies};
 use sqlx::SqliteConnection;
 
 pub(super) async fn keep(
     connection: &mut SqliteConnection,
-    command: &ApplyCommand,
+    call: &Call<'_>,
     reply: &[u8],
 ) -> sqlx::Result<()> {
     let keep = sqlx::query(
         "CREATE TABLE IF NOT EXISTS paxos_replies (slot, id, reply, PRIMARY KEY (slot, id)) WITHOUT ROWID;
          REPLACE INTO paxos_replies VALUES ($1, $2, $3)",
     );
-    let keep = keep.bind(command.slot.0.cast_signed()).bind(command.id.to_string()).bind(reply);
+    let keep = keep.bind(call.logged.slot.0.cast_signed()).bind(call.id.to_string()).bind(reply);
     keep.execute(connection).await.map(drop)
 }
 
@@ -35,7 +35,7 @@ pub(super) async fn forget(connection: &mut SqliteConnection, kept: &KeptReplies
     Ok(())
 }
 
-pub(super) async fn find(connection: &mut SqliteConnection, command: &ApplyCommand) -> sqlx::Result<Vec<u8>> {
+pub(super) async fn find(connection: &mut SqliteConnection, call: &Call<'_>) -> sqlx::Result<Vec<u8>> {
     let find = sqlx::query_scalar("SELECT reply FROM paxos_replies WHERE slot = ? AND id = ?");
-    find.bind(command.slot.0.cast_signed()).bind(command.id.to_string()).fetch_one(connection).await
+    find.bind(call.logged.slot.0.cast_signed()).bind(call.id.to_string()).fetch_one(connection).await
 }

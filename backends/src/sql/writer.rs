@@ -5,7 +5,11 @@ mod opening;
 use std::{fs::File, io, sync::Arc, time::UNIX_EPOCH};
 
 use futures_executor::block_on;
-use paxos::{ApplyCommand, Provenance, Slot, internal::service::KeptReplies, service::Context};
+use paxos::{
+    Provenance, Slot,
+    internal::service::{Call, KeptReplies},
+    service::Context,
+};
 
 use super::{
     Error, Outcome, SqlService, Transaction,
@@ -152,8 +156,8 @@ impl Writer {
         block_on(lacks.persistent(false).fetch_one(self.connection().sqlx()))
     }
 
-    pub(super) fn keep_reply(&mut self, command: &ApplyCommand, reply: &[u8]) -> sqlx::Result<()> {
-        block_on(replies::keep(self.connection().sqlx(), command, reply))
+    pub(super) fn keep_reply(&mut self, call: &Call<'_>, reply: &[u8]) -> sqlx::Result<()> {
+        block_on(replies::keep(self.connection().sqlx(), call, reply))
     }
 
     pub(super) fn forget_replies(&mut self, kept: &KeptReplies) -> sqlx::Result<()> {

@@ -3,7 +3,7 @@
 //! | version | release | adds |
 //! |---|---|---|
 //! | 1 | 0.3.0 | Everything up to that release. A node that states no version has this one. |
-//! | 2 | 0.4.0 | The [`Statement`] in every beat. A node that holds a rollback also holds a service's `VERSION`. |
+//! | 2 | 0.4.0 | The [`Statement`] in every beat. A node that holds a rollback also holds a service's `VERSION`. Packs of a service's calls. |
 //!
 //! Add a new message or log entry to the row of the next release, and send it only if [`LibraryVersions::lowest`]
 //! has reached that version.

@@ -23,7 +23,7 @@ pub struct Config {
     /// Maximum bytes of entries in flight above the commit index. This node also stops accepting entries
     /// while this many bytes are waiting to be written to its disk.
     pub max_window_bytes: usize,
-    /// Maximum number of commands in one entry.
+    /// Maximum number of commands in one entry. A pack of a service's calls counts as one, and holds at most as many.
     pub max_batch_commands: usize,
     /// Maximum bytes of commands in one entry. A larger command gets an entry of its own.
     pub max_batch_bytes: usize,

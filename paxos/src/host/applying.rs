@@ -58,7 +58,14 @@ impl Applying {
                     run.skip(skipped).into_iter().for_each(|token| cx.answer(token, Answer::Skipped));
                     return Some(run);
                 }
-                Admission::Split(upto) => cx.machine.steps.put_back(Step::Apply(run.split_after(upto))),
+                Admission::Split(upto) => {
+                    cx.machine.steps.put_back(Step::Apply(run.split_after(upto, cx.group.guard.packing)));
+                }
+                // The client of a pack then asks for the reply to each of its commands.
+                Admission::Unpack => {
+                    let packs = run.unpack(cx.group.guard.packing);
+                    packs.into_iter().for_each(|token| cx.answer(token, Answer::Unknown));
+                }
                 Admission::Pause { limit, why } => {
                     cx.machine.steps.put_back(Step::Apply(run));
                     self.pause(cx, limit, why);
@@ -132,13 +139,13 @@ impl Applying {
         }
         let metrics = &cx.group.metrics;
         metrics.apply_duration.record(took);
-        metrics.proposals_applied.add(run.commands.len() as u64);
+        metrics.proposals_applied.add(run.count() as u64);
         metrics.applied_index.set(run.upto.0);
         let mut committed = 0;
         for ((token, command), reply) in run.tokens.iter().zip(&run.commands).zip(run.replies.drain(..)) {
             // The host's own commands have no caller.
             if let Some(token) = token.filter(|token| cx.waiting.caller(*token).is_some()) {
-                committed += 1;
+                committed += cx.group.guard.packing.count(command) as u64;
                 cx.answer(token, Answer::Applied { command, reply, now });
             }
         }

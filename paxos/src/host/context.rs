@@ -1,6 +1,6 @@
 //! The state that all parts of a host share.
 
-use std::{string::String, sync::Arc, time::Duration};
+use std::{iter, string::String, sync::Arc, time::Duration};
 
 use super::{
     condition::{Condition, Need},
@@ -253,7 +253,11 @@ impl<I: Io> Context<'_, I> {
     pub(super) fn answer(&mut self, token: Token, answer: Answer<'_>) {
         match self.waiting.end(token) {
             Some(Ended::Part(caller, position)) => self.io.answer_part(caller, position, answer),
-            Some(Ended::Whole(caller)) => self.io.answer(caller, answer),
+            Some(Ended::Whole(caller, companions)) if companions.is_empty() => self.io.answer(caller, answer),
+            Some(Ended::Whole(caller, companions)) => {
+                let callers = iter::once(caller).chain(companions.into_iter().map(|(caller, _)| caller));
+                callers.for_each(|caller| self.io.answer(caller, answer.for_companion()));
+            }
             None => {}
         }
     }

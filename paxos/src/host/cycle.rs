@@ -451,6 +451,7 @@ impl<C> Host<C> {
         }
         let cx = &mut self.base.context(now, io);
         let parts = &mut self.parts;
+        Reads::confirm_gathered(cx);
         while let Some(peer) = self.refused.pop_first() {
             cx.step(Input::SendRefused(peer));
         }
@@ -536,6 +537,7 @@ impl<C> Host<C> {
         } else {
             log!(error, cx, why, "group halted");
         }
+        while cx.waiting.add_gathered().is_some() {}
         let is_sane = !matches!(end, End::Broken(_)) && caught("cancelling", || cancel_all(cx, why)).is_ok();
         cx.group.metrics.has_leader.set(0);
         cx.group.metrics.is_leader.set(0);

@@ -128,6 +128,20 @@ pub(crate) enum Answer<'a> {
     Unknown,
 }
 
+impl Answer<'_> {
+    /// A copy of the failure of a read that has not run.
+    pub(super) fn for_companion(&self) -> Answer<'static> {
+        match self {
+            Self::Rejected(reason) => Answer::Rejected(*reason),
+            Self::Left => Answer::Left,
+            Self::Stopped(why) => Answer::Stopped(why.clone()),
+            Self::Refused(cause, why) => Answer::Refused(*cause, why.clone()),
+            Self::ReadersBusy => Answer::ReadersBusy,
+            _ => Answer::Unknown,
+        }
+    }
+}
+
 /// A change in the host's view of its group.
 pub(crate) enum Notice {
     /// See [`Output::Leader`].

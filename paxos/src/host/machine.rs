@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     core::ChosenEntry,
-    state_machine::{MachineError, QueryError, interpreter::Interpreter},
+    state_machine::{MachineError, QueryError, interpreter::Interpreter, packing::Packing},
     support::unwind::caught,
     types::{Slot, Time},
 };
@@ -33,6 +33,7 @@ pub(super) struct Machine {
     lifecycle: Lifecycle,
     applied: Slot,
     reader: Reader,
+    packing: Packing,
     pub(super) steps: Steps,
     /// As of the last run or restore.
     interpreter: Option<Box<Interpreter>>,
@@ -69,7 +70,7 @@ pub(super) type FrozenReader = OnceCell<Option<SharedReader>>;
 
 impl Machine {
     pub(super) fn new(machine: Box<dyn AnyMachine>) -> Self {
-        let mut this = Self::starting(Lifecycle::Lent);
+        let mut this = Self::starting(machine.packing(), Lifecycle::Lent);
         let applied = machine.applied();
         this.reclaim(machine, applied);
         this
@@ -77,14 +78,15 @@ impl Machine {
 
     /// A machine that counts as empty until it has been restored.
     pub(super) fn distrusted(machine: Box<dyn AnyMachine>) -> Self {
-        Self::starting(Lifecycle::Distrusted(machine))
+        Self::starting(machine.packing(), Lifecycle::Distrusted(machine))
     }
 
-    fn starting(lifecycle: Lifecycle) -> Self {
+    fn starting(packing: Packing, lifecycle: Lifecycle) -> Self {
         Self {
             lifecycle,
             applied: Slot::ZERO,
             reader: Reader::Unknown,
+            packing,
             steps: Steps::default(),
             interpreter: None,
         }
@@ -173,7 +175,7 @@ impl Machine {
     /// Queues a chosen entry, unless the machine has already applied it.
     pub(super) fn push(&mut self, entry: ChosenEntry) {
         if entry.slot > self.applied {
-            self.steps.push_entry(entry);
+            self.steps.push_entry(entry, self.packing);
         }
     }
 
@@ -292,6 +294,13 @@ impl Machine {
         reader.as_ref().filter(|reader| reader.accepts(queries)).cloned()
     }
 
+    /// The machine, if it may be called now, and these queries belong neither to a reader nor into a job.
+    #[inline]
+    pub(super) fn for_short(&self, queries: &[Bytes]) -> Option<&dyn AnyMachine> {
+        self.get()
+            .filter(|machine| self.reader_for(queries).is_none() && !machine.declares_slow_query(queries))
+    }
+
     /// Whether the machine declares one of the queries slow. `false` while it is lent out.
     pub(super) fn declares_slow_query(&self, queries: &[Bytes]) -> bool {
         self.get().is_some_and(|machine| machine.declares_slow_query(queries))
@@ -406,6 +415,7 @@ mod tests {
                 Slot::ZERO,
                 Slot::ZERO,
                 0,
+                Packing::NONE,
             )
             .unwrap(),
         );

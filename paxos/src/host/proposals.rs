@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, ops::Range, vec::Vec};
 
+use super::query::Query;
 use crate::{
     core::Token,
     planted::{self, Bug},
@@ -37,7 +38,8 @@ impl<C> Proposal<C> {
 pub(super) enum Ended<'a, C> {
     /// The command at this position, of a proposal that has other open ones.
     Part(&'a mut C, usize),
-    Whole(C),
+    /// With the companions of a read.
+    Whole(C, Vec<(C, Query)>),
 }
 
 impl<C> Proposals<C> {
@@ -92,7 +94,7 @@ impl<C> Proposals<C> {
             let caller = proposal.caller.take();
             self.open -= 1;
             self.remove_gaps();
-            return caller.map(Ended::Whole);
+            return caller.map(|caller| Ended::Whole(caller, Vec::new()));
         }
         let Proposal { tokens, caller, open, has_ended } = self.queue.get_mut(index)?;
         let position = (token.0 - tokens.start) as usize;
@@ -121,7 +123,7 @@ mod tests {
     fn end(proposals: &mut Proposals<char>, token: u64) -> String {
         match proposals.end(Token(token)) {
             Some(Ended::Part(caller, position)) => format!("{caller}{position}"),
-            Some(Ended::Whole(caller)) => caller.into(),
+            Some(Ended::Whole(caller, _)) => caller.into(),
             None => "-".into(),
         }
     }

@@ -7,10 +7,14 @@
 //!   the other.
 //! - *Inline*: in the cycle, in all other cases.
 //!
+//! The linearizable reads that arrive in one cycle share a waiter and its confirmation, which begins after the
+//! last of them. Those that can run inline then do so one after the other, and each of the others gets a waiter
+//! of its own.
+//!
 //! A read stays in [`Waiting`](super::waiting::Waiting) until it is answered. The exception is a *direct* read,
 //! which has nothing to wait for and runs between two cycles.
 
-use std::{collections::BTreeSet, iter, mem, slice, sync::Arc, vec, vec::Vec};
+use std::{collections::BTreeSet, iter, slice, sync::Arc, vec, vec::Vec};
 
 use bytes::Bytes;
 
@@ -86,20 +90,32 @@ impl Reads {
         query: Query,
         deadline: Time,
     ) {
-        let token = add(cx, caller, query, deadline);
-        match read {
-            Read::Linearizable => cx.step(Input::Read { token }),
-            Read::Lease => cx.step(Input::ReadByLease { token }),
+        let open = OpenRead { query, deadline: cx.waiting.deadline(deadline), slot: None, lease: None };
+        let slot = match read {
+            Read::Linearizable => return cx.waiting.gather(caller, open),
+            Read::Lease => {
+                let token = cx.waiting.add(Waiter::reading(caller, open), None);
+                return cx.step(Input::ReadByLease { token });
+            }
             // `cx.now` may be long before the read began, if the thread was paused.
             Read::Bounded { max_staleness } if self.freshness.admits(cx.io.clock(), max_staleness) => {
                 cx.group.metrics.bounded_reads.increment();
-                cx.waiting.note_read_slot(token, cx.machine.applied(), None);
+                cx.machine.applied()
             }
             Read::Bounded { .. } => {
                 cx.group.metrics.bounded_fallbacks.increment();
-                cx.step(Input::Read { token });
+                return cx.waiting.gather(caller, open);
             }
-            Read::Stale { at_least } => cx.waiting.note_read_slot(token, at_least, None),
+            Read::Stale { at_least } => at_least,
+        };
+        let token = cx.waiting.add(Waiter::reading(caller, open), None);
+        cx.waiting.note_read_slot(token, slot, None);
+    }
+
+    /// Begins to confirm the linearizable reads that have been opened since the last call.
+    pub(super) fn confirm_gathered<I: Io>(cx: &mut Context<'_, I>) {
+        while let Some(token) = cx.waiting.add_gathered() {
+            cx.step(Input::Read { token });
         }
     }
 
@@ -125,10 +141,8 @@ impl Reads {
             && slot <= base.machine.applied()
             && !base.machine.steps.is_paused
             && base.group.is_visible()
-            && !self.offload.is_on(began)
-            && base.machine.reader_for(queries).is_none()
-            && !base.machine.declares_slow_query(queries);
-        let machine = base.machine.get().filter(|_| is_inline)?;
+            && !self.offload.is_on(began);
+        let machine = is_inline.then(|| base.machine.for_short(queries))??;
         let answer = caught("query panicked", || machine.try_query(query.clone()));
         let now = clock();
         self.offload.note(now.since(began), now);
@@ -149,49 +163,85 @@ impl Reads {
         self.freshness.on_applied(cx.machine.applied());
         // The state does not change during this call, so one frozen copy serves all slow reads.
         let frozen = FrozenReader::new();
-        while let Some((token, caller, query)) = cx.waiting.next_read(cx.machine.applied()) {
+        while let Some(token) = cx.waiting.next_read(cx.machine.applied()) {
             // A query can be arbitrarily expensive, and a long cycle would delay heartbeats.
             if !budget.may_read() {
                 cx.is_busy = true;
                 break;
             }
-            let mut answers = mem::take(&mut self.spare_answers);
-            if matches!(query, Query::Barrier) || caller.is_abandoned() {
-                budget.clock = complete(cx, token, Ok(&mut answers));
-            } else if let Err(failure) = cx.machine.check_trusted() {
-                budget.clock = complete(cx, token, Err(failure));
-            } else if !query.is_inspection()
-                && let Some(reader) = cx.machine.reader_for(query.all())
-            {
-                cx.waiting.dequeue_read(token);
-                self.queue_parallel(cx, token, reader);
-            } else if cx.machine.declares_slow_query(query.all()) {
-                let reader = cx.machine.frozen_reader_for(query.all(), &frozen);
-                cx.waiting.dequeue_read(token);
-                match reader {
-                    Some(reader) => self.queue_parallel(cx, token, reader),
-                    None => _ = self.serial.insert(token),
+            let companions = cx.waiting.take_companions(token);
+            self.start(cx, budget, token, &frozen);
+            for (caller, read) in companions {
+                if budget.may_read()
+                    && !self.offload.is_on(budget.clock)
+                    && !matches!(read.query, Query::Barrier)
+                    && !caller.is_abandoned()
+                    && let Some(machine) = cx.machine.for_short(read.query.all())
+                {
+                    let result = read.query.run(machine, &mut self.spare_answers);
+                    self.end_inline(cx, budget, (caller, read), result);
+                } else {
+                    let token = cx.waiting.add(Waiter::reading(caller, read), None);
+                    cx.waiting.enqueue_read(token);
                 }
-            } else if !self.offload.is_on(budget.clock)
-                && let Some(machine) = cx.machine.get()
-            {
-                let result = query.run(machine, &mut answers);
-                let now = complete(cx, token, result.map(|()| &mut answers));
-                self.offload.note(now.since(budget.clock), now);
-                budget.clock = now;
-                self.direct_until = now.plus(MAX_READ_TIME);
-            } else {
-                cx.waiting.dequeue_read(token);
-                self.serial.insert(token);
             }
-            answers.clear();
-            self.spare_answers = answers;
         }
         if !self.serial.is_empty() {
             self.freeze_for_slow_reads(cx, &frozen);
         }
         self.start_parallel(cx);
         self.start_serial(cx);
+    }
+
+    /// Answers a read whose slot is applied, or queues it for a job.
+    fn start<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        budget: &mut Budget,
+        token: Token,
+        frozen: &FrozenReader,
+    ) {
+        cx.waiting.dequeue_read(token);
+        let Some((caller, query)) = cx.waiting.caller(token).zip(cx.waiting.query(token)) else { return };
+        if matches!(query, Query::Barrier) || caller.is_abandoned() {
+            budget.clock = complete(cx, token, Ok(&mut Vec::new()));
+        } else if let Err(failure) = cx.machine.check_trusted() {
+            budget.clock = complete(cx, token, Err(failure));
+        } else if !query.is_inspection()
+            && let Some(reader) = cx.machine.reader_for(query.all())
+        {
+            self.queue_parallel(cx, token, reader);
+        } else if cx.machine.declares_slow_query(query.all()) {
+            match cx.machine.frozen_reader_for(query.all(), frozen) {
+                Some(reader) => self.queue_parallel(cx, token, reader),
+                None => _ = self.serial.insert(token),
+            }
+        } else if !self.offload.is_on(budget.clock)
+            && let Some(machine) = cx.machine.get()
+        {
+            let result = query.run(machine, &mut self.spare_answers);
+            if let Some(Waiter { caller, read: Some(read), .. }) = cx.waiting.remove(token) {
+                self.end_inline(cx, budget, (caller, read), result);
+            }
+        } else {
+            self.serial.insert(token);
+        }
+    }
+
+    /// Answers a read that has just run in the cycle, from `spare_answers`.
+    #[inline]
+    fn end_inline<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        budget: &mut Budget,
+        (caller, read): (I::Caller, OpenRead),
+        result: Result<(), Failure>,
+    ) {
+        let now = deliver(cx, caller, read, result.map(|()| &mut self.spare_answers));
+        self.spare_answers.clear();
+        self.offload.note(now.since(budget.clock), now);
+        budget.clock = now;
+        self.direct_until = now.plus(MAX_READ_TIME);
     }
 
     /// Moves slow reads from the serial queue to a frozen copy of the state, if the machine can make one.
@@ -370,15 +420,24 @@ fn is_still_held(lease: Option<(Ballot, Time)>, ballot: Ballot, now: Time) -> bo
     lease.is_some_and(|(held, until)| held == ballot && now < until)
 }
 
+/// [Delivers](deliver) the result of a read that has no companions, unless it has ended.
+fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Vec<Bytes>, Failure>) -> Time {
+    match cx.waiting.remove(token) {
+        Some(Waiter { caller, read: Some(read), .. }) => deliver(cx, caller, read, result),
+        _ => cx.io.clock(),
+    }
+}
+
 /// Sends a read its result, and returns the current time. If the read relied on a lease that has ended since,
 /// it is repeated through a quorum instead.
-fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Vec<Bytes>, Failure>) -> Time {
+#[inline]
+fn deliver<I: Io>(
+    cx: &mut Context<'_, I>,
+    caller: I::Caller,
+    OpenRead { query, deadline, lease, .. }: OpenRead,
+    result: Result<&mut Vec<Bytes>, Failure>,
+) -> Time {
     let now = cx.io.clock();
-    let Some(Waiter { caller, read: Some(OpenRead { query, deadline, lease, .. }) }) =
-        cx.waiting.remove(token)
-    else {
-        return now;
-    };
     let holds = |ballot| is_still_held(cx.replica.lease(), ballot, now);
     let refusal = match &result {
         Err(Failure::Error(QueryError { kind: FaultKind::Damaged, why })) => {
@@ -396,15 +455,11 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
         let by_lease = lease.is_some();
         cx.io.answer(caller, Answer::Read { query, result, applied, by_lease, now });
     } else {
-        let token = add(cx, caller, query, deadline);
+        let open = OpenRead { query, deadline, slot: None, lease: None };
+        let token = cx.waiting.add(Waiter::reading(caller, open), None);
         cx.step(Input::Read { token });
     }
     now
-}
-
-fn add<I: Io>(cx: &mut Context<'_, I>, caller: I::Caller, query: Query, deadline: Time) -> Token {
-    let open = OpenRead { query, deadline, slot: None, lease: None };
-    cx.waiting.add(Waiter { caller, read: Some(open) }, Some(deadline))
 }
 
 #[cfg(test)]

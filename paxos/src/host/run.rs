@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::{any_machine::AnyMachine, poison::Guard};
 use crate::{
-    core::{ChosenEntry, Token},
+    core::{ChosenEntry, Command, Token},
     planted::{self, Bug},
     recovery::poison::{Cause, scope},
-    state_machine::{ApplyCommand, Chosen, FaultKind, MachineError, StateMachine},
+    state_machine::{ApplyCommand, Chosen, FaultKind, MachineError, StateMachine, packing::Packing},
     support::unwind::caught,
     types::{Slot, Time},
 };
@@ -38,6 +38,8 @@ pub(crate) struct Run {
     /// The commands that were removed because the group has skipped them.
     skipped: Vec<ApplyCommand>,
     bytes: usize,
+    /// How many commands the packs hold, apart from the first of each.
+    packed: usize,
 }
 
 /// An applied run and the returned machine, or the machine's error.
@@ -50,8 +52,13 @@ pub(crate) struct Applied {
 }
 
 impl Run {
+    /// The number of commands, including those in packs.
+    pub(crate) const fn count(&self) -> usize {
+        self.commands.len() + self.packed
+    }
+
     pub(super) const fn is_full(&self) -> bool {
-        self.commands.len() >= RUN_COMMANDS || self.bytes >= RUN_BYTES
+        self.count() >= RUN_COMMANDS || self.bytes >= RUN_BYTES
     }
 
     /// The memory that the commands take.
@@ -60,20 +67,26 @@ impl Run {
     }
 
     /// Appends an entry, and returns by how many bytes the run has grown.
-    pub(super) fn push(&mut self, entry: ChosenEntry) -> usize {
+    pub(super) fn push(&mut self, entry: ChosenEntry, packing: Packing) -> usize {
         let before = self.bytes;
         self.upto = entry.slot;
         for chosen in entry.commands {
-            self.bytes += COMMAND_BYTES + chosen.command.payload.len();
-            self.tokens.push(chosen.token);
-            self.commands.push(ApplyCommand {
-                slot: entry.slot,
-                ballot: entry.ballot,
-                id: chosen.command.id,
-                payload: chosen.command.payload,
-            });
+            let Command { id, payload } = chosen.command;
+            self.add(
+                ApplyCommand { slot: entry.slot, ballot: entry.ballot, id, payload },
+                chosen.token,
+                packing,
+            );
         }
         self.bytes - before
+    }
+
+    #[inline]
+    fn add(&mut self, command: ApplyCommand, token: Option<Token>, packing: Packing) {
+        self.bytes += COMMAND_BYTES + command.payload.len();
+        self.packed += packing.count(&command) - 1;
+        self.tokens.push(token);
+        self.commands.push(command);
     }
 
     /// Empties a finished run, but keeps its allocations.
@@ -82,16 +95,29 @@ impl Run {
         self.tokens.clear();
         self.replies.clear();
         self.bytes = 0;
+        self.packed = 0;
     }
 
     /// Removes and returns the part of the run after slot `upto`.
-    pub(super) fn split_after(&mut self, upto: Slot) -> Self {
-        let at = self.commands.partition_point(|command| command.slot <= upto);
-        let commands = self.commands.split_off(at);
-        let tokens = self.tokens.split_off(at);
-        let bytes = commands.iter().map(|command| COMMAND_BYTES + command.payload.len()).sum();
-        self.bytes -= bytes;
-        Self { upto: mem::replace(&mut self.upto, upto), commands, tokens, bytes, ..Self::default() }
+    pub(super) fn split_after(&mut self, upto: Slot, packing: Packing) -> Self {
+        let whole = mem::replace(self, Self { upto, ..Self::default() });
+        let mut later = Self { upto: whole.upto, ..Self::default() };
+        for (command, token) in whole.commands.into_iter().zip(whole.tokens) {
+            let part = if command.slot <= upto { &mut *self } else { &mut later };
+            part.add(command, token, packing);
+        }
+        later
+    }
+
+    /// Replaces each pack with its commands, and returns the tokens of the packs that were proposed on this node.
+    pub(super) fn unpack(&mut self, packing: Packing) -> Vec<Token> {
+        let packed = mem::replace(self, Self { upto: self.upto, ..Self::default() });
+        let mut tokens = Vec::new();
+        for (command, mut token) in packed.commands.into_iter().zip(packed.tokens) {
+            tokens.extend(token.take_if(|_| packing.count(&command) > 1));
+            packing.unpack([command]).into_iter().for_each(|command| self.add(command, token, packing));
+        }
+        tokens
     }
 
     /// Removes the `skipped` commands, and returns the tokens of those that were proposed on this node.

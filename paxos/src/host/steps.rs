@@ -6,6 +6,7 @@ use super::run::Run;
 use crate::{
     core::{ChosenEntry, Token},
     snapshot::SnapshotHeader,
+    state_machine::packing::Packing,
     types::Slot,
     wire::audit::Round,
 };
@@ -78,14 +79,14 @@ impl Steps {
     }
 
     /// Adds an entry to the last run, or starts a new one.
-    pub(super) fn push_entry(&mut self, entry: ChosenEntry) {
+    pub(super) fn push_entry(&mut self, entry: ChosenEntry, packing: Packing) {
         let is_open = |step: &mut Step| matches!(step, Step::Apply(run) if !run.is_full());
         let mut run = match self.queue.pop_back_if(is_open) {
             Some(Step::Apply(run)) => run,
             _ => mem::take(&mut self.spare),
         };
         self.last_entry = entry.slot;
-        self.waiting_bytes += run.push(entry);
+        self.waiting_bytes += run.push(entry, packing);
         self.queue.push_back(Step::Apply(run));
     }
 

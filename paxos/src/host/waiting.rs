@@ -4,6 +4,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeSet, BinaryHeap, HashMap, VecDeque},
     hash::{BuildHasherDefault, Hasher},
+    mem,
     time::Duration,
     vec::Vec,
 };
@@ -14,8 +15,12 @@ use super::{
 };
 use crate::{
     core::Token,
+    planted::{self, Bug},
     types::{Ballot, Slot, Time},
 };
+
+/// Reads share a deadline only if theirs differ by less than a timer can resolve.
+const SHARED_DEADLINE: Duration = Duration::from_millis(1);
 
 /// The longest pause of the timeouts, so that requests to a hung machine still fail.
 const MAX_PAUSE: Duration = Duration::from_mins(1);
@@ -24,22 +29,33 @@ pub(super) struct Waiter<C> {
     pub(super) caller: C,
     /// `None` unless the request is a read.
     pub(super) read: Option<OpenRead>,
+    /// The later linearizable reads that share the confirmation, the deadline and any failure of this one.
+    pub(super) companions: Vec<(C, Query)>,
 }
 
 impl<C> Waiter<C> {
     pub(super) const fn of(caller: C) -> Self {
-        Self { caller, read: None }
+        Self { caller, read: None, companions: Vec::new() }
+    }
+
+    pub(super) const fn reading(caller: C, read: OpenRead) -> Self {
+        Self { caller, read: Some(read), companions: Vec::new() }
     }
 }
 
 pub(super) struct OpenRead {
     pub(super) query: Query,
-    pub(super) deadline: Time,
+    /// From [`Waiting::deadline`].
+    pub(super) deadline: Deadline,
     /// The slot that must be applied first, once it is known.
     pub(super) slot: Option<Slot>,
     /// The ballot whose lease must still hold after the query has run.
     pub(super) lease: Option<Ballot>,
 }
+
+/// A deadline minus the pauses before it was set, so that a later pause postpones all at once.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Deadline(Time);
 
 /// All waiters, by token. Tokens ascend, as the replica requires.
 pub(super) struct Waiting<C> {
@@ -49,7 +65,8 @@ pub(super) struct Waiting<C> {
     waiters: HashMap<Token, Waiter<C>, BuildHasherDefault<TokenHasher>>,
     /// The reads whose slot is known, ordered by slot.
     reads: BTreeSet<(Slot, Token)>,
-    /// Each deadline minus `paused_for` at the time it was added, so that a pause postpones all at once.
+    /// The linearizable reads whose confirmation has not begun. They have no token yet.
+    gathered: VecDeque<Waiter<C>>,
     deadlines: Deadlines,
     /// The total length of all finished pauses.
     paused_for: Duration,
@@ -59,12 +76,12 @@ pub(super) struct Waiting<C> {
 /// A priority queue that takes constant time for the deadlines that arrive in order, as most do.
 #[derive(Default)]
 struct Deadlines {
-    ascending: VecDeque<(Time, Token)>,
-    others: BinaryHeap<Reverse<(Time, Token)>>,
+    ascending: VecDeque<(Deadline, Token)>,
+    others: BinaryHeap<Reverse<(Deadline, Token)>>,
 }
 
 impl Deadlines {
-    fn push(&mut self, new: (Time, Token)) {
+    fn push(&mut self, new: (Deadline, Token)) {
         if self.ascending.back().is_none_or(|last| *last < new) {
             self.ascending.push_back(new);
         } else {
@@ -72,7 +89,7 @@ impl Deadlines {
         }
     }
 
-    fn first(&self) -> Option<(Time, Token)> {
+    fn first(&self) -> Option<(Deadline, Token)> {
         match (self.ascending.front().copied(), self.others.peek()) {
             (first, None) => first,
             (first, Some(Reverse(other))) => Some(first.map_or(*other, |first| first.min(*other))),
@@ -115,6 +132,7 @@ impl<C> Default for Waiting<C> {
             proposals: Proposals::new(),
             waiters: HashMap::default(),
             reads: BTreeSet::new(),
+            gathered: VecDeque::new(),
             deadlines: Deadlines::default(),
             paused_for: Duration::ZERO,
             paused_since: None,
@@ -130,11 +148,55 @@ impl<C> Waiting<C> {
     }
 
     #[inline]
+    pub(super) fn deadline(&self, at: Time) -> Deadline {
+        Deadline(Time::at(at.since_origin().saturating_sub(self.paused_for)))
+    }
+
+    /// A read has a deadline of its own.
+    #[inline]
     pub(super) fn add(&mut self, waiter: Waiter<C>, deadline: Option<Time>) -> Token {
         let token = self.next_token();
+        let of_read = waiter.read.as_ref().map(|read| read.deadline);
         self.waiters.insert(token, waiter);
-        self.add_deadline(token, deadline);
+        self.add_deadline(token, of_read.or(deadline.map(|at| self.deadline(at))));
         token
+    }
+
+    /// Keeps a linearizable read until [`add_gathered`](Self::add_gathered).
+    #[inline]
+    pub(super) fn gather(&mut self, caller: C, read: OpenRead) {
+        if planted::is(Bug::QueryJoinsConfirmation)
+            && let Some((_, token)) = self.reads.last()
+            && let Some(waiter) = self.waiters.get_mut(token)
+        {
+            return waiter.companions.push((caller, read.query));
+        }
+        let Deadline(at) = read.deadline;
+        match self.gathered.back_mut() {
+            Some(Waiter { read: Some(OpenRead { deadline: Deadline(first), .. }), companions, .. })
+                if at.since(*first).max(first.since(at)) < SHARED_DEADLINE =>
+            {
+                companions.push((caller, read.query));
+            }
+            _ => self.gathered.push_back(Waiter::reading(caller, read)),
+        }
+    }
+
+    /// Returns the token with which to confirm the next of the gathered reads. No read joins them later.
+    #[inline]
+    pub(super) fn add_gathered(&mut self) -> Option<Token> {
+        let waiter = self.gathered.pop_front()?;
+        Some(self.add(waiter, None))
+    }
+
+    /// Separates a read from its companions.
+    pub(super) fn take_companions(&mut self, token: Token) -> impl Iterator<Item = (C, OpenRead)> + use<C> {
+        let taken = self.waiters.get_mut(&token).and_then(|waiter| {
+            let &OpenRead { deadline, slot, .. } = waiter.read.as_ref()?;
+            let opened = move |(caller, query)| (caller, OpenRead { query, deadline, slot, lease: None });
+            Some(mem::take(&mut waiter.companions).into_iter().map(opened))
+        });
+        taken.into_iter().flatten()
     }
 
     /// Returns the first of the consecutive tokens of the proposal's commands, of which there must be at least one.
@@ -143,14 +205,13 @@ impl<C> Waiting<C> {
         let first = Token(self.last + 1);
         self.last += commands as u64;
         self.proposals.add(first.0..self.last + 1, caller);
-        self.add_deadline(first, deadline);
+        self.add_deadline(first, deadline.map(|at| self.deadline(at)));
         first
     }
 
     #[inline]
-    fn add_deadline(&mut self, token: Token, deadline: Option<Time>) {
+    fn add_deadline(&mut self, token: Token, deadline: Option<Deadline>) {
         if let Some(deadline) = deadline {
-            let deadline = Time::at(deadline.since_origin().saturating_sub(self.paused_for));
             self.deadlines.push((deadline, token));
             self.prune_deadlines();
         }
@@ -179,10 +240,8 @@ impl<C> Waiting<C> {
     }
 
     /// The first queued read that may be answered when this slot is applied.
-    pub(super) fn next_read(&self, applied: Slot) -> Option<(Token, &C, &Query)> {
-        let (_, token) = self.reads.first().filter(|(slot, _)| *slot <= applied)?;
-        let Waiter { caller, read } = self.waiters.get(token)?;
-        Some((*token, caller, &read.as_ref()?.query))
+    pub(super) fn next_read(&self, applied: Slot) -> Option<Token> {
+        self.reads.first().filter(|(slot, _)| *slot <= applied).map(|(_, token)| *token)
     }
 
     /// Hides a read from [`next_read`](Self::next_read). It stays open.
@@ -210,7 +269,7 @@ impl<C> Waiting<C> {
         if self.proposals.caller(token).is_some() {
             return self.proposals.end(token);
         }
-        self.remove(token).map(|waiter| Ended::Whole(waiter.caller))
+        self.remove(token).map(|waiter| Ended::Whole(waiter.caller, waiter.companions))
     }
 
     /// For any request but a proposal.
@@ -238,7 +297,7 @@ impl<C> Waiting<C> {
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
         let delay = self.paused_for + self.paused_since.map_or(Duration::ZERO, |_| MAX_PAUSE);
-        self.deadlines.first().map(|(deadline, _)| deadline.plus(delay))
+        self.deadlines.first().map(|(Deadline(at), _)| at.plus(delay))
     }
 
     /// Stops all timeouts until [`resume_timeouts`](Self::resume_timeouts), or for `MAX_PAUSE`.

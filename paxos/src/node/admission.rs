@@ -10,13 +10,15 @@
 //! times the acceptable latency.
 
 use std::{
+    ops::Deref,
     sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 
-use bytes::Bytes;
-
-use crate::types::{Time, nanos};
+use crate::{
+    state_machine::packing::Packing,
+    types::{Time, nanos},
+};
 
 /// A request count and a byte count, packed so that one atomic operation updates both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,8 +37,9 @@ impl Weight {
     pub(super) const MAX: Self =
         Self { count: 1 << (63 - Self::BYTES_BITS), bytes: 1 << (Self::HELD_BITS - 1) };
 
-    pub(super) fn of(requests: &[Bytes]) -> Self {
-        Self { count: requests.len(), bytes: requests.iter().map(Bytes::len).sum() }
+    pub(super) fn of(requests: &[impl Deref<Target = [u8]>], packing: Packing) -> Self {
+        let count = requests.iter().map(|request| (packing.count)(request)).sum();
+        Self { count, bytes: requests.iter().map(|request| request.len()).sum() }
     }
 
     const fn packed(self) -> u64 {
@@ -70,6 +73,8 @@ pub(super) enum Refusal {
 #[derive(Debug)]
 pub(super) struct Admission {
     open: AtomicU64,
+    /// Each command of a pack counts.
+    packing: Packing,
     max: Weight,
     limit: AtomicUsize,
     each_nanos: AtomicU64,
@@ -77,14 +82,19 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub(super) const fn new(max: Weight) -> Self {
+    pub(super) const fn new(max: Weight, packing: Packing) -> Self {
         Self {
             open: AtomicU64::new(0),
+            packing,
             max,
             limit: AtomicUsize::new(max.count),
             each_nanos: AtomicU64::new(0),
             fastest_nanos: AtomicU64::new(0),
         }
+    }
+
+    pub(super) fn weigh(&self, requests: &[impl Deref<Target = [u8]>]) -> Weight {
+        Weight::of(requests, self.packing)
     }
 
     pub(super) fn open(&self) -> Weight {
@@ -93,8 +103,12 @@ impl Admission {
 
     /// Admits the longest prefix of `requests` that fits. Returns its length, and why the rest was rejected.
     /// If nothing is open, the first request is admitted regardless of its size.
-    pub(super) fn admit(&self, requests: &[Bytes], timeout: Option<Duration>) -> (usize, Option<Refusal>) {
-        let wanted = Weight::of(requests);
+    pub(super) fn admit(
+        &self,
+        requests: &[impl Deref<Target = [u8]>],
+        timeout: Option<Duration>,
+    ) -> (usize, Option<Refusal>) {
+        let wanted = self.weigh(requests);
         let before = Weight::unpacked(self.open.fetch_add(wanted.packed(), Relaxed));
         // A lower bound on the latency: the estimate from the throughput, capped at the best recent latency.
         let wait = || self.time_for(before.count).min(self.fastest());
@@ -104,15 +118,20 @@ impl Admission {
         }
         let limit = self.limit.load(Relaxed);
         if before.count + wanted.count <= limit && before.bytes + wanted.bytes <= self.max.bytes {
-            return (wanted.count, None);
+            return (requests.len(), None);
         }
         let (admitted, refusal) = self.first_that_fit(requests, before, limit);
-        self.ended(Weight::of(&requests[admitted..]));
+        self.ended(self.weigh(&requests[admitted..]));
         (admitted, refusal)
     }
 
     /// Returns how many of `requests` fit in addition to `open`, and why the next one does not.
-    fn first_that_fit(&self, requests: &[Bytes], mut open: Weight, limit: usize) -> (usize, Option<Refusal>) {
+    fn first_that_fit(
+        &self,
+        requests: &[impl Deref<Target = [u8]>],
+        mut open: Weight,
+        limit: usize,
+    ) -> (usize, Option<Refusal>) {
         for (index, request) in requests.iter().enumerate() {
             open.bytes += request.len();
             if open.count > 0 && open.count >= limit {
@@ -121,21 +140,25 @@ impl Admission {
             if open.count > 0 && open.bytes > self.max.bytes {
                 return (index, Some(Refusal::Bytes));
             }
-            open.count += 1;
+            open.count += (self.packing.count)(request);
         }
         (requests.len(), None)
     }
 
     /// Like [`admit`](Self::admit), but admits all requests or none. If nothing is open, all are admitted.
-    pub(super) fn admit_all(&self, requests: &[Bytes], timeout: Option<Duration>) -> Result<(), Refusal> {
+    pub(super) fn admit_all(
+        &self,
+        requests: &[impl Deref<Target = [u8]>],
+        timeout: Option<Duration>,
+    ) -> Result<(), Refusal> {
         let was_empty = self.open().count == 0;
         let (admitted, Some(refusal)) = self.admit(requests, timeout) else { return Ok(()) };
         let (taken, refused) = requests.split_at(admitted);
         if was_empty {
-            self.resumed(Weight::of(refused));
+            self.resumed(self.weigh(refused));
             return Ok(());
         }
-        self.ended(Weight::of(taken));
+        self.ended(self.weigh(taken));
         Err(refusal)
     }
 

@@ -7,10 +7,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{
-    admission::Weight,
     event::Event,
     group::Group,
-    request::{Outcome, ReadReply, ReadRequest, Reply, UserRequest},
+    request::{Asked, Outcome, ReadReply, ReadRequest, Reply, UserRequest},
     trace::Trace,
 };
 use crate::{
@@ -24,7 +23,7 @@ impl Group {
     pub(crate) async fn propose_urgently(&self, command: Bytes) -> Outcome {
         let (reply, outcome) = oneshot::channel();
         let reply = Reply::One(reply, Trace::default());
-        self.0.admissions.commands.resumed(Weight::of(slice::from_ref(&command)));
+        self.0.admissions.commands.resumed(self.0.admissions.commands.weigh(slice::from_ref(&command)));
         let commands = Commands::One(command);
         self.0.submit(UserRequest::Propose { commands, reply, since: self.0.clock.now(), deadline: None });
         outcome.await.unwrap_or(Err(ProposeError::Unknown))
@@ -39,10 +38,10 @@ impl Group {
     ) -> Result<Bytes, ReadError> {
         let (reply, answer) = oneshot::channel();
         let since = self.0.clock.now();
-        self.0.admissions.reads.resumed(Weight::of(slice::from_ref(&query)));
+        self.0.admissions.reads.resumed(self.0.admissions.reads.weigh(slice::from_ref(&query)));
         self.0.submit(UserRequest::Read(ReadRequest {
             read: Read::Stale { at_least },
-            query: Query::One(query),
+            query: Asked::Other(Query::One(query)),
             reply: ReadReply::One(reply),
             since,
             deadline: since.plus(timeout),

@@ -19,7 +19,9 @@ use tokio::{
 use super::{
     event::Event,
     liveness::Liveness,
-    request::{Answers, Batch, Caller, Outcome, Part, ReadReply, ReadRequest, Reply, Responder, UserRequest},
+    request::{
+        Answers, Asked, Batch, Caller, Outcome, Part, ReadReply, ReadRequest, Reply, Responder, UserRequest,
+    },
     shared::Shared,
     trace::Trace,
     worker::Registration,
@@ -37,6 +39,7 @@ use crate::{
     state_machine::StateMachine,
     support::{
         opaque::{Opaque, WeakOpaque},
+        small_bytes::SmallBytes,
         unwind::lock,
     },
     types::{
@@ -126,7 +129,11 @@ impl Group {
         let deadline = timeout.map(|timeout| since.plus(timeout));
         let (admitted, refusal) = self.0.admissions.commands.admit(slice::from_ref(&command), timeout);
         match refusal {
-            Some(refusal) => reply.send(|_| Err(self.0.refused(refusal, 1))),
+            Some(refusal) => reply.send(|_| {
+                Err(self
+                    .0
+                    .refused(refusal, self.0.admissions.commands.weigh(slice::from_ref(&command)).count))
+            }),
             None => {
                 self.0.submit(UserRequest::Propose {
                     commands: Commands::One(command),
@@ -185,10 +192,11 @@ impl Group {
         let deadline = timeout.map(|timeout| since.plus(timeout));
         let trace = Trace::of(self.id(), self.node(), &commands);
         let (admitted, refusal) = self.0.admissions.commands.admit(&commands, timeout);
+        let refused = self.0.admissions.commands.weigh(&commands[admitted..]).count;
         commands.truncate(admitted);
         let mut parts: Vec<_> = commands.iter().map(|command| Part::Open { bytes: command.len() }).collect();
         if let Some(refusal) = refusal {
-            let error = self.0.refused(refusal, count - admitted);
+            let error = self.0.refused(refusal, refused);
             parts.resize_with(count, || Part::Ended(Err(error.clone())));
         }
         let reply = Reply::Many(Box::new(Batch { parts, reply, trace }));
@@ -214,7 +222,7 @@ impl Group {
         query: Bytes,
     ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<> {
         let (reply, answer) = oneshot::channel();
-        self.ask_for_client(read, Query::One(query), ReadReply::One(reply), answer)
+        self.ask_for_client(read, Asked::Short(SmallBytes::Shared(query)), ReadReply::One(reply), answer)
     }
 
     /// Runs a short query on the calling thread if it has nothing to wait for, which is several times cheaper
@@ -243,7 +251,12 @@ impl Group {
         max_answer_bytes: usize,
     ) -> impl Future<Output = Result<Answers, ReadError>> + Send + use<> {
         let (reply, answers) = oneshot::channel();
-        self.ask_for_client(read, Query::Many { queries, max_answer_bytes }, ReadReply::Many(reply), answers)
+        self.ask_for_client(
+            read,
+            Asked::Other(Query::Many { queries, max_answer_bytes }),
+            ReadReply::Many(reply),
+            answers,
+        )
     }
 
     /// Waits until this node's state machine has applied every write that was acknowledged, on any node,
@@ -295,7 +308,10 @@ impl Group {
         let inspection = Inspection::new(move |machine| drop(deliver.send(inspect(machine))));
         let read = if read == Read::Lease { Read::Linearizable } else { read };
         let (reply, done) = oneshot::channel();
-        inspected(self.ask_for_client(read, Query::Inspect(inspection), ReadReply::Slot(reply), done), result)
+        inspected(
+            self.ask_for_client(read, Asked::Other(Query::Inspect(inspection)), ReadReply::Slot(reply), done),
+            result,
+        )
     }
 
     pub(super) fn run_inspection<T: Send>(
@@ -309,10 +325,11 @@ impl Group {
     }
 
     /// Like [`ask`](Self::ask), but a stale read may have to wait until the replica has caught up.
+    #[inline]
     pub(super) fn ask_for_client<T: Send>(
         &self,
         read: Read,
-        query: Query,
+        query: Asked,
         reply: ReadReply,
         answer: oneshot::Receiver<Result<T, ReadError>>,
     ) -> impl Future<Output = Result<T, ReadError>> + Send + use<T> {
@@ -340,18 +357,22 @@ impl Group {
         reply: ReadReply,
         answer: oneshot::Receiver<Result<T, ReadError>>,
     ) -> impl Future<Output = Result<T, ReadError>> + Send + use<T> {
-        self.submit_read(read, query, reply);
+        self.submit_read(read, Asked::Other(query), reply);
         async move { answer.await.unwrap_or_else(runtime_ended) }
     }
 
     #[inline]
-    fn submit_read(&self, read: Read, query: Query, reply: ReadReply) {
+    fn submit_read(&self, read: Read, query: Asked, reply: ReadReply) {
         let since = self.0.clock.now();
         let deadline = since.plus(self.0.read_timeout);
         let timeout = (read == Read::Linearizable).then_some(self.0.read_timeout);
-        match self.0.admissions.reads.admit_all(query.all(), timeout) {
+        let admitted = match &query {
+            Asked::Short(query) => self.0.admissions.reads.admit_all(slice::from_ref(query), timeout),
+            Asked::Other(query) => self.0.admissions.reads.admit_all(query.all(), timeout),
+        };
+        match admitted {
             Ok(()) => self.0.submit(UserRequest::Read(ReadRequest { read, query, reply, since, deadline })),
-            Err(refusal) => self.0.refuse_reads(reply, query.all().len(), refusal),
+            Err(refusal) => self.0.refuse_reads(reply, query.weight().count, refusal),
         }
     }
 

@@ -84,6 +84,7 @@ mod tombstones;
 mod trace;
 mod watchdog;
 mod worker;
+mod yields;
 
 pub use self::{
     builder::NodeBuilder,

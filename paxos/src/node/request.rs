@@ -2,7 +2,7 @@
 
 use std::{boxed::Box, mem, sync::Arc, vec::Vec};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tracing::Span;
 
@@ -11,9 +11,16 @@ use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{self, Commands, Query, Read},
     snapshot::SnapshotError,
-    support::quota::{Claim, FREE_BYTES, Quota},
+    state_machine::packing::Packing,
+    support::{
+        quota::{Claim, FREE_BYTES, Quota},
+        small_bytes::SmallBytes,
+    },
     types::{Membership, NodeId, Slot, Time},
 };
+
+/// Small, because one query that waits for long keeps all of it.
+const QUERY_BUFFER_BYTES: usize = 512;
 
 /// The answers to a batch of reads; see `Group::query_all`.
 #[derive(Clone, Debug)]
@@ -39,14 +46,17 @@ impl UserRequest {
 
     /// Whether it holds commands or queries.
     pub(super) const fn is_from_client(&self) -> bool {
-        !matches!(self, Self::Read(ReadRequest { query: Query::Barrier | Query::Inspect(_), .. }))
+        !matches!(
+            self,
+            Self::Read(ReadRequest { query: Asked::Other(Query::Barrier | Query::Inspect(_)), .. })
+        )
     }
 
     /// The number of commands or queries in the request.
     pub(super) fn count(&self) -> usize {
         match self {
             Self::Propose { commands, .. } => commands.all().len(),
-            Self::Read(request) => request.query.all().len(),
+            Self::Read(request) => request.query.weight().count,
         }
     }
 }
@@ -79,6 +89,12 @@ impl Reply {
         }
     }
 
+    /// How many commands the proposal has, counting a pack as one.
+    #[inline]
+    pub(super) fn commands(&self) -> usize {
+        if let Self::Many(batch) = self { batch.parts.len() } else { 1 }
+    }
+
     /// How many commands have a reply so far.
     #[inline]
     pub(super) fn applied(&self) -> usize {
@@ -105,7 +121,7 @@ impl Reply {
 
 /// An answer, as it waits for its caller.
 pub(crate) enum Charged {
-    Kept { answer: Bytes, _claim: Option<Claim> },
+    Kept { answer: SmallBytes, _claim: Option<Claim> },
     Discarded { bytes: usize },
 }
 
@@ -113,6 +129,7 @@ impl Charged {
     #[inline]
     fn new(answer: Bytes, quota: &Arc<Quota>) -> Self {
         let bytes = answer.len();
+        let answer = answer.into();
         if bytes <= FREE_BYTES {
             return Self::Kept { answer, _claim: None };
         }
@@ -125,7 +142,7 @@ impl Charged {
 /// Receives the outcome of a read.
 pub(super) enum ReadReply {
     One(oneshot::Sender<Result<Bytes, ReadError>>),
-    Charged(oneshot::Sender<Result<Charged, ReadError>>, Arc<Quota>),
+    Charged(oneshot::Sender<Result<Charged, ReadError>>),
     Many(oneshot::Sender<Result<Answers, ReadError>>),
     /// For a barrier or an inspection, which gets the applied slot.
     Slot(oneshot::Sender<Result<Slot, ReadError>>),
@@ -133,11 +150,11 @@ pub(super) enum ReadReply {
 
 impl ReadReply {
     /// Sends the caller `answers`, which may cover only a prefix of the queries.
-    pub(super) fn answer(self, query: Query, answers: &mut Vec<Bytes>, applied: Slot) {
+    pub(super) fn answer(self, query: Query, answers: &mut Vec<Bytes>, applied: Slot, quota: &Arc<Quota>) {
         match self {
             Self::One(reply) => drop(reply.send(Ok(answers.pop().unwrap_or_default()))),
-            Self::Charged(reply, quota) => {
-                drop(reply.send(Ok(Charged::new(answers.pop().unwrap_or_default(), &quota))));
+            Self::Charged(reply) => {
+                drop(reply.send(Ok(Charged::new(answers.pop().unwrap_or_default(), quota))));
             }
             Self::Many(reply) => {
                 let unanswered = match query {
@@ -153,7 +170,7 @@ impl ReadReply {
     pub(super) fn refuse(self, error: ReadError) {
         match self {
             Self::One(reply) => drop(reply.send(Err(error))),
-            Self::Charged(reply, _) => drop(reply.send(Err(error))),
+            Self::Charged(reply) => drop(reply.send(Err(error))),
             Self::Many(reply) => drop(reply.send(Err(error))),
             Self::Slot(reply) => drop(reply.send(Err(error))),
         }
@@ -162,10 +179,42 @@ impl ReadReply {
 
 pub(super) struct ReadRequest {
     pub(super) read: Read,
-    pub(super) query: Query,
+    pub(super) query: Asked,
     pub(super) reply: ReadReply,
     pub(super) since: Time,
     pub(super) deadline: Time,
+}
+
+/// A query on its way to the worker.
+pub(super) enum Asked {
+    /// The worker gives the short queries of many callers one allocation.
+    Short(SmallBytes),
+    Other(Query),
+}
+
+impl Asked {
+    #[inline]
+    pub(super) fn weight(&self) -> Weight {
+        match self {
+            Self::Short(query) => Weight { count: 1, bytes: query.len() },
+            Self::Other(query) => Weight::of(query.all(), Packing::NONE),
+        }
+    }
+
+    #[inline]
+    pub(super) fn into_query(self, buffer: &mut BytesMut) -> Query {
+        match self {
+            Self::Short(SmallBytes::Shared(query)) => Query::One(query),
+            Self::Short(query) => {
+                if buffer.capacity() < query.len() {
+                    buffer.reserve(QUERY_BUFFER_BYTES);
+                }
+                buffer.extend_from_slice(&query);
+                Query::One(buffer.split().freeze())
+            }
+            Self::Other(query) => query,
+        }
+    }
 }
 
 /// Whoever waits for a request that the host has taken.
@@ -191,7 +240,7 @@ impl host::Caller for Caller {
         let Self::Read(Reader { reply, .. }) = self else { return false };
         match reply {
             ReadReply::One(reply) => reply.is_closed(),
-            ReadReply::Charged(reply, _) => reply.is_closed(),
+            ReadReply::Charged(reply) => reply.is_closed(),
             ReadReply::Many(reply) => reply.is_closed(),
             ReadReply::Slot(reply) => reply.is_closed(),
         }

@@ -9,11 +9,14 @@ use tokio::{
 };
 
 pub(crate) use super::request::Charged;
-use super::{group::Group, request::ReadReply};
+use super::{
+    group::Group,
+    request::{Asked, ReadReply},
+};
 use crate::{
     error::ReadError,
-    host::{Query, Read},
-    support::quota::Quota,
+    host::Read,
+    support::{quota::Quota, small_bytes::SmallBytes},
     types::{NodeId, ProposalId},
 };
 
@@ -26,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 pub(crate) struct ResultQuotas {
     node: Option<NodeId>,
     replies: Arc<Quota>,
-    pub(crate) answers: Arc<Quota>,
+    pub(super) answers: Arc<Quota>,
 }
 
 impl ResultQuotas {
@@ -42,28 +45,27 @@ impl ResultQuotas {
     }
 }
 
-/// Submits a query like [`Group::query`].
-pub(crate) fn submit(
+/// Like [`Group::query`], but the answer counts against the node's quota.
+#[inline]
+pub(crate) fn query(
     group: &Group,
-    quota: &Arc<Quota>,
     read: Read,
-    query: Bytes,
+    query: SmallBytes,
 ) -> impl Future<Output = Result<Charged, ReadError>> + Send + use<> {
     let (reply, answer) = oneshot::channel();
-    group.ask_for_client(read, Query::One(query), ReadReply::Charged(reply, quota.clone()), answer)
+    group.ask_for_client(read, Asked::Short(query), ReadReply::Charged(reply), answer)
 }
 
-/// Runs a query again whose answer was discarded, as soon as `quota` has space for that many `bytes`.
+/// Runs a query again whose answer was discarded, as soon as the quota has space for that many `bytes`.
 pub(crate) async fn repeat(
     group: &Group,
-    quota: &Arc<Quota>,
     bytes: usize,
     read: Read,
     query: Bytes,
 ) -> Result<Bytes, ReadError> {
     let deadline = Instant::now() + MAX_WAIT;
     while Instant::now() < deadline {
-        if let Some(_claim) = quota.claim(bytes) {
+        if let Some(_claim) = group.0.answer_quota.claim(bytes) {
             return group.query(read, query).await;
         }
         sleep(RETRY_DELAY).await;

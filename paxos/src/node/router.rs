@@ -135,19 +135,20 @@ impl Router {
                 frame = inner;
             }
             let Some((group, Prefix { from, storage, .. })) = self.route(frame) else { continue };
-            let Some(message) = self.well_formed(frame.message()) else { continue };
             let reserved = if let Some(reserved) = group.inbox.take_now(frame.len()) {
                 Ok(reserved)
             } else {
                 // Deliver what has been collected, so that other groups do not wait for this busy one.
                 Shared::notify_all(mem::take(&mut events));
-                group.inbox.take(frame.len()).await
+                // Boxed, because this future is allocated for every delivery.
+                Box::pin(group.inbox.take(frame.len())).await
             };
-            match reserved {
-                Ok(reserved) => events.push((
+            match reserved.map(|reserved| (reserved, self.well_formed(frame.message()))) {
+                Ok((reserved, Some(message))) => events.push((
                     group,
                     Event::Received(host::Event::Message { from, storage, message }, reserved),
                 )),
+                Ok((reserved, None)) => group.inbox.release(reserved as usize),
                 Err(Dropped::Busy) => group.metrics.dropped_messages.increment(),
                 Err(Dropped::Ended) => self.metrics.unknown_group_frames.increment(),
             }

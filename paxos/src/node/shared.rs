@@ -2,6 +2,7 @@
 
 use std::{
     boxed::Box,
+    collections::VecDeque,
     mem,
     string::String,
     sync::{
@@ -15,7 +16,7 @@ use std::{
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
-    admission::{Admissions, Refusal, Weight},
+    admission::{Admissions, Refusal},
     awaiting::Awaiting,
     clock::Clock,
     durable::Durable,
@@ -33,7 +34,7 @@ use crate::{
     metrics::GroupMetrics,
     recovery::fence::Fence,
     state_machine::FileCheck,
-    support::{SmallMap, opaque::Opaque, unwind::lock},
+    support::{SmallMap, opaque::Opaque, quota::Quota, unwind::lock},
     types::{Ballot, ClusterId, GroupId, GroupIdentity, Membership, NodeId, Slot},
     wire::skip::{SkipFrame, SkipMessage},
 };
@@ -51,6 +52,10 @@ pub(super) struct Shared {
     pub(super) responders: Arc<Semaphore>,
     /// The mailbox of the group's worker.
     pub(super) mailbox: Opaque<Mailbox>,
+    /// The admitted requests that the worker has not taken. While there are any, the group is in the worker's
+    /// `requests`, or the worker will come back to it.
+    pub(super) requests: Opaque<Mutex<VecDeque<UserRequest>>>,
+    pub(super) answer_quota: Arc<Quota>,
     pub(super) inbox: InboxCapacity,
     pub(super) durable: Durable,
     pub(super) exchange: Exchange,
@@ -169,21 +174,22 @@ impl Shared {
         reply.refuse(error);
     }
 
-    /// Fails an admitted request that never reached the replica because the group has stopped. It was
+    /// Fails the requests that have not reached the replica, because the group has stopped. They were
     /// definitely not executed.
-    pub(super) fn refuse_stopped(&self, request: UserRequest) {
-        self.refuse(request, self.stop_reason().into());
+    pub(super) fn refuse_queued(&self) {
+        let requests = mem::take(&mut *lock(&self.requests));
+        requests.into_iter().for_each(|request| self.refuse(request, self.stop_reason().into()));
     }
 
     fn refuse(&self, request: UserRequest, why: Reason) {
         self.metrics.rejected.stopped.add(request.count() as u64);
         match request {
             UserRequest::Propose { commands, reply, .. } => {
-                self.admissions.commands.ended(Weight::of(commands.all()));
+                self.admissions.commands.ended(self.admissions.commands.weigh(commands.all()));
                 reply.send(|_| Err(ProposeError::Stopped(why.clone())));
             }
             UserRequest::Read(read) => {
-                self.admissions.reads.ended(Weight::of(read.query.all()));
+                self.admissions.reads.ended(read.query.weight());
                 read.reply.refuse(ReadError::Stopped(why));
             }
         }
@@ -213,9 +219,17 @@ impl Shared {
                 "this node does not serve clients yet, or is shutting down; wait until it is ready".into(),
             );
         }
-        let handed_over = self.mailbox.requests.send((self.clone(), request));
-        if let Err(mpsc::error::SendError((_, request))) = handed_over {
-            self.refuse_stopped(request);
+        let mut requests = lock(&self.requests);
+        requests.push_back(request);
+        if requests.len() == 1 {
+            drop(requests);
+            self.announce_requests();
+        }
+    }
+
+    pub(super) fn announce_requests(self: &Arc<Self>) {
+        if self.mailbox.requests.send(self.clone()).is_err() {
+            self.refuse_queued();
         }
     }
 }
@@ -232,7 +246,8 @@ pub(super) enum Mail {
 /// The sending ends of a worker's channels. They are unbounded, so each sender must bound what it sends.
 pub(super) struct Mailbox {
     pub(super) events: mpsc::UnboundedSender<Mail>,
-    pub(super) requests: mpsc::UnboundedSender<(Arc<Shared>, UserRequest)>,
+    /// The groups that have requests.
+    pub(super) requests: mpsc::UnboundedSender<Arc<Shared>>,
 }
 
 /// The running groups, for routing incoming frames.

@@ -70,7 +70,7 @@ use crate::{
         state::{BOOTSTRAP_ADVICE, LogState, OpenError, Opened},
     },
     snapshot::{Found, SnapshotHeader, SnapshotStore},
-    state_machine::{FileCheck, MachineError, Persistent, Provenance, StateMachine},
+    state_machine::{FileCheck, MachineError, Persistent, Provenance, StateMachine, packing::Packing},
     storage::{RecoveredGroup, Storage, StorageError},
     support::{
         opaque::Opaque,
@@ -460,7 +460,7 @@ impl Node {
         let stored = tail.last().map_or(chosen, |(slot, _)| *slot);
         let is_in_memory = machine.persistent().is_none();
         let (guard, evidence, repair, digest) =
-            self.open_metadata(group, reached, stored, is_in_memory).await?;
+            self.open_metadata(group, reached, stored, is_in_memory, machine.packing()).await?;
         let start = Start {
             group,
             identity: self.environment.identity,
@@ -513,13 +513,20 @@ impl Node {
         reached: Slot,
         stored: Slot,
         is_in_memory: bool,
+        packing: Packing,
     ) -> Result<(Guard, EvidenceStore, RepairRecord, DigestRecord), NodeError> {
         let store = self.environment.snapshots.clone();
         let node = self.environment.identity.node;
         let open = move || {
             let metadata = GroupMetadata::new(store.as_ref(), group);
-            let guard =
-                Guard::open(metadata.clone(), Arc::new(Health::new(node, group)), reached, stored, boot_id());
+            let guard = Guard::open(
+                metadata.clone(),
+                Arc::new(Health::new(node, group)),
+                reached,
+                stored,
+                boot_id(),
+                packing,
+            );
             let digest =
                 DigestRecord::open(metadata.clone(), *super::executable::BUILD, reached, is_in_memory);
             guard.map(|guard| {
@@ -714,7 +721,7 @@ impl Node {
         self.environment.update_peers(|book| book.put_in_force(id, in_force));
         let config = &self.environment.config;
         let bounds = &config.replica;
-        let admission = |count, bytes| Admission::new(Weight { count, bytes });
+        let admission = |count, bytes, packing| Admission::new(Weight { count, bytes }, packing);
         let worker = self.workers.for_group();
         let group = Arc::new(Shared {
             id,
@@ -724,11 +731,13 @@ impl Node {
             slot_ahead_of_log: host.slot_ahead_of_log(),
             clock: self.environment.clock,
             admissions: Admissions {
-                commands: admission(bounds.max_pending_commands, bounds.max_pending_bytes),
-                reads: admission(bounds.max_pending_reads, config.max_pending_read_bytes),
+                commands: admission(bounds.max_pending_commands, bounds.max_pending_bytes, guard.packing),
+                reads: admission(bounds.max_pending_reads, config.max_pending_read_bytes, Packing::NONE),
             },
             responders: Arc::new(Semaphore::new(MAX_RESPONDERS)),
             mailbox: worker.mailbox.clone(),
+            requests: Opaque::new(Mutex::default()),
+            answer_quota: self.result_quotas.answers.clone(),
             inbox: InboxCapacity::new(config.max_inbox_bytes, config.max_inbox_wait),
             durable: Durable::new(),
             exchange: self.environment.exchange.clone(),

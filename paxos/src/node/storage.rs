@@ -346,7 +346,7 @@ impl Server {
                     {
                         received.push(job);
                     }
-                    policy.note_jobs(received.len());
+                    policy.yields.note(received.len() > 1);
                 }
                 self.waiting.extend(received.drain(..));
             }

@@ -11,13 +11,15 @@ use super::{
     log_request::{Reply, SubscribeError, Wanted},
 };
 use crate::{
-    core::batch,
     planted::{self, Bug},
-    recovery::poison::{Skip, scope::replay_run},
+    recovery::{
+        entries::commands_of,
+        poison::{Skip, scope::replay_run},
+    },
     replay::{self, ReplayError},
     snapshot::{Origins, SnapshotHeader},
-    state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
-    types::{Entry, EntryKind, Slot},
+    state_machine::{ApplyCommand, Chosen, MachineError, StateMachine, packing::Packing},
+    types::{Entry, Slot},
 };
 
 /// A log entry as the state machine has received it. It is the same on every node.
@@ -120,7 +122,8 @@ impl Subscription {
             position.checksum = entries.last().map_or(position.checksum, checksum);
             // A skip is decided before its slot is applied, and is never forgotten.
             let skips = self.group.0.guard.decided();
-            let applied = entries.iter().map(|entry| position.advance(entry, &skips));
+            let applied =
+                entries.iter().map(|entry| position.advance(entry, &skips, self.group.0.guard.packing));
             let wanted: Vec<_> = applied.filter(|entry| entry.slot >= self.from).collect();
             if !wanted.is_empty() {
                 return Ok(wanted);
@@ -175,23 +178,10 @@ pub fn position(subscription: &Subscription) -> Position {
 }
 
 impl Position {
-    fn advance(&mut self, entry: &Entry, skips: &BTreeSet<Skip>) -> AppliedEntry {
+    fn advance(&mut self, entry: &Entry, skips: &BTreeSet<Skip>, packing: Packing) -> AppliedEntry {
         self.slot = self.slot.next();
         let slot = self.slot;
-        let mut commands = Vec::new();
-        // A malformed batch is skipped by every replica.
-        if entry.kind == EntryKind::Commands
-            && let Ok(batch) = batch::decode(&entry.payload)
-        {
-            commands.reserve_exact(batch.commands.len());
-            let admitted = batch.commands.into_iter().filter(|command| self.origins.admit(command.id));
-            commands.extend(admitted.map(|it| ApplyCommand {
-                slot,
-                ballot: batch.ballot,
-                id: it.id,
-                payload: it.payload,
-            }));
-        }
+        let mut commands = commands_of(slot, entry, &mut self.origins, packing);
         let skipped: Vec<_> = commands.extract_if(.., |command| skips.contains(&Skip::of(command))).collect();
         if planted::is(Bug::ArchiveOmitsNeighbors) && !skipped.is_empty() {
             commands.clear();
@@ -208,7 +198,7 @@ fn checksum(entry: &Entry) -> u32 {
 mod tests {
     use super::*;
     use crate::{
-        core::Command,
+        core::{Command, batch},
         types::{Ballot, ProposalId},
     };
 
@@ -220,8 +210,11 @@ mod tests {
                 id: ProposalId { sequence, ..ProposalId::default() },
                 payload: "".into(),
             };
-            let entry =
-                position.advance(&batch::encode(Ballot::ZERO, &logged.map(command)), &BTreeSet::new());
+            let entry = position.advance(
+                &batch::encode(Ballot::ZERO, &logged.map(command)),
+                &BTreeSet::new(),
+                Packing::NONE,
+            );
             assert!(entry.commands.iter().map(|command| &command.id.sequence).eq(returned));
         }
     }

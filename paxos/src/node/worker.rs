@@ -36,6 +36,7 @@ use super::{
     shared::{Mail, Mailbox, Shared},
     storage::Job,
     watchdog::{Activity, Parked, Watchdog},
+    yields::Yields,
 };
 use crate::{
     host::{self, Budget, End, Read},
@@ -53,6 +54,9 @@ const FAR: Duration = Duration::from_hours(1);
 
 /// How long a worker pauses after a stall, so that the transport delivers what has arrived in the meantime.
 const PAUSE_AFTER_STALL: Duration = Duration::from_millis(2);
+
+/// The capacity that a queue of requests keeps after a burst.
+const MAX_KEPT_REQUESTS: usize = 256;
 
 /// A group that is registered with a worker.
 pub(super) struct Registration {
@@ -114,7 +118,9 @@ impl WorkerHandle {
             new_groups,
             mail,
             requests: requested,
-            taken_request: None,
+            requesting: None,
+            taken: VecDeque::new(),
+            yields: Yields::default(),
             groups: SmallMap::new(),
             deadlines: Deadlines::default(),
             busy: VecDeque::new(),
@@ -184,20 +190,22 @@ impl Workers {
     }
 }
 
-/// A group that is blocked in an earlier task, and its input since then. Its inbox and its admission limit that.
+/// A group that is blocked in an earlier task, and its events since then. Its inbox limits them.
 struct LeftBehind {
     group: Arc<Registration>,
     events: Vec<Event>,
-    requests: Vec<UserRequest>,
 }
 
 struct Worker {
     environment: Arc<Environment>,
     new_groups: mpsc::UnboundedReceiver<Arc<Registration>>,
     mail: mpsc::UnboundedReceiver<Mail>,
-    requests: mpsc::UnboundedReceiver<(Arc<Shared>, UserRequest)>,
-    /// A request that was received but not processed yet.
-    taken_request: Option<(Arc<Shared>, UserRequest)>,
+    requests: mpsc::UnboundedReceiver<Arc<Shared>>,
+    /// A group that was received from `requests`, but not processed yet.
+    requesting: Option<Arc<Shared>>,
+    /// Empty between two groups, and kept for its allocation.
+    taken: VecDeque<UserRequest>,
+    yields: Yields,
     groups: SmallMap<GroupId, Arc<Registration>>,
     deadlines: Deadlines,
     /// The groups in this iteration. Between iterations, the groups with work left.
@@ -229,18 +237,19 @@ impl Worker {
                         self.is_closing |= mail.is_none();
                         first_mail = mail;
                     }
-                    request = self.requests.recv() => self.taken_request = request,
+                    group = self.requests.recv() => self.requesting = group,
                     new_group = self.new_groups.recv(), if !self.is_closing => self.admit(new_group),
                     () = timer.as_mut() => {}
                 }
             }
             // Let other tasks deliver their input first, so that this iteration includes it. That costs a system
             // call. On one thread, the tasks that were ready have run before a worker that was woken, so if they
-            // have brought only one input, there is little to collect.
-            let is_alone = self.has_one_thread && was_idle && !self.has_input() && !timer.is_elapsed();
-            if !is_alone {
+            // have brought only one input, there is little to collect. On several, only a yield can find out.
+            let is_alone = was_idle && !self.has_further_input() && !timer.is_elapsed();
+            if !is_alone || (!self.has_one_thread && self.yields.is_promising()) {
                 yield_now().await;
             }
+            self.yields.note(self.has_further_input());
             self.iteration.activity.toggle();
             self.begin_iteration(first_mail);
             let Some(worker) = self.end_iteration() else { return };
@@ -257,6 +266,11 @@ impl Worker {
 
     fn has_input(&self) -> bool {
         !self.mail.is_empty() || !self.requests.is_empty()
+    }
+
+    /// Whether there is more than the input that has woken the worker.
+    fn has_further_input(&self) -> bool {
+        self.has_input() || self.requesting.as_ref().is_some_and(|group| lock(&group.requests).len() > 1)
     }
 
     /// Resets the timer unless it already fires early enough. This way, a deadline that moves with every
@@ -353,13 +367,13 @@ impl Worker {
 
     /// Admits a group again that was left behind, and gives it the input that it has missed.
     fn readmit(&mut self, id: GroupId, result: Result<(), End>) {
-        let Some(LeftBehind { group, events, requests }) = self.left_behind.remove(&id) else { return };
+        let Some(LeftBehind { group, events }) = self.left_behind.remove(&id) else { return };
         let result = self.environment.halt.reason().map_or(result, |why| Err(End::Halted(why)));
         if self.drive(&group, |driver, _| result.map(|()| driver.is_busy = false)).is_some() {
             self.admit(Some(group.clone()));
         }
         events.into_iter().for_each(|event| self.take_event(&group.shared, event));
-        requests.into_iter().for_each(|request| self.take_request(&group.shared, request));
+        group.shared.announce_requests();
     }
 
     fn admit_new_groups(&mut self) {
@@ -412,29 +426,45 @@ impl Worker {
     fn take_requests(&mut self) {
         let mut budget = self.environment.config.max_turn_inputs;
         while budget > 0
-            && let Some((group, request)) = self.taken_request.take().or_else(|| next_of(&mut self.requests))
+            && let Some(group) = self.requesting.take().or_else(|| next_of(&mut self.requests))
         {
-            budget = budget.saturating_sub(request.count());
-            self.take_request(&group, request);
+            let registration = self.registration_of(&group).or_else(|| {
+                // Another thread may have added the group since this iteration began.
+                self.admit_new_groups();
+                self.registration_of(&group)
+            });
+            match registration {
+                Some(registration) => self.take_requests_of(registration, &mut budget),
+                // Its requests wait until it returns.
+                None if self.blocked(&group).is_some() => {}
+                None => group.refuse_queued(),
+            }
         }
     }
 
-    fn take_request(&mut self, group: &Arc<Shared>, request: UserRequest) {
-        let registration = self.registration_of(group).or_else(|| {
-            // Another thread may have added the group since this iteration began.
-            self.admit_new_groups();
-            self.registration_of(group)
-        });
-        if let Some(registration) = registration {
-            self.include(registration, |driver, iteration| {
-                driver.take_request(iteration, request);
-                Ok(())
-            });
-        } else if let Some(blocked) = self.blocked(group) {
-            blocked.requests.push(request);
+    fn take_requests_of(&mut self, group: Arc<Registration>, budget: &mut usize) {
+        let mut taken = mem::take(&mut self.taken);
+        let mut queue = lock(&group.shared.requests);
+        let fits = |request: &&UserRequest| mem::replace(budget, budget.saturating_sub(request.count())) > 0;
+        let count = queue.iter().take_while(fits).count();
+        let has_more = count < queue.len();
+        if has_more {
+            taken.extend(queue.drain(..count));
         } else {
-            group.refuse_stopped(request);
+            mem::swap(&mut taken, &mut queue);
         }
+        drop(queue);
+        if has_more {
+            group.shared.announce_requests();
+        }
+        self.include(group, |driver, iteration| {
+            taken.drain(..).for_each(|request| driver.take_request(iteration, request));
+            Ok(())
+        });
+        taken.clear();
+        // The queues of all groups get this allocation in turn.
+        taken.shrink_to(MAX_KEPT_REQUESTS);
+        self.taken = taken;
     }
 
     fn take_deadlines(&mut self) {
@@ -523,11 +553,7 @@ impl Parked for Worker {
     fn resume(mut self: Box<Self>, stalled: &Activity) -> Arc<Activity> {
         let id = self.calling;
         let activity = self.iteration.activity.clone();
-        let blocked = self.groups.remove(&id).map(|group| LeftBehind {
-            group,
-            events: Vec::new(),
-            requests: Vec::new(),
-        });
+        let blocked = self.groups.remove(&id).map(|group| LeftBehind { group, events: Vec::new() });
         self.left_behind.extend(blocked.map(|blocked| (id, blocked)));
         stalled.move_heartbeats(&activity, id);
         spawn(self.run());
@@ -539,13 +565,10 @@ impl Drop for Worker {
     /// Fails queued requests, in case the runtime is dropped before the node.
     fn drop(&mut self) {
         self.requests.close();
-        while let Some((group, request)) = self.taken_request.take().or_else(|| self.requests.try_recv().ok())
-        {
-            group.refuse_stopped(request);
+        while let Some(group) = self.requesting.take().or_else(|| self.requests.try_recv().ok()) {
+            group.refuse_queued();
         }
-        for LeftBehind { group, requests, .. } in mem::take(&mut self.left_behind).into_values() {
-            requests.into_iter().for_each(|request| group.shared.refuse_stopped(request));
-        }
+        self.left_behind.values().for_each(|blocked| blocked.group.shared.refuse_queued());
     }
 }
 

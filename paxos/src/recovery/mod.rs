@@ -2,6 +2,7 @@
 
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub(crate) mod digest;
+pub(crate) mod entries;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code, unreachable_pub))]
 pub(crate) mod fence;
 #[cfg(feature = "runtime")]

@@ -23,7 +23,7 @@ use crate::{
     recovery::poison::scope,
     state_machine::{
         ApplyCommand, Chosen, Contents, DigestSource, Digests, MachineError, ParallelReader, Persistent,
-        QueryError, SnapshotSource, StateMachine, Visit, row_digests::RowDigests,
+        QueryError, SnapshotSource, StateMachine, Visit, packing::Packing, row_digests::RowDigests,
     },
     support::SmallMap,
     types::Slot,
@@ -359,6 +359,10 @@ impl StateMachine for Router {
         }
         let frozen = self.machines.iter().map(|(id, routed)| Some((*id, routed.machine.freeze_digest()?)));
         Some(Box::new(FrozenDigests(frozen.collect::<Option<_>>()?)))
+    }
+
+    fn packing(&self) -> Packing {
+        Packing::NONE
     }
 
     fn freeze_contents(&self) -> Option<Box<dyn Contents>> {

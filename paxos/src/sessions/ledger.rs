@@ -5,6 +5,7 @@ use std::{boxed::Box, format, io, vec::Vec};
 use bytes::Bytes;
 
 use super::{
+    answers::Answers,
     cache::Cache,
     limits::Limits,
     snapshot::{self, Tables},
@@ -14,7 +15,7 @@ use super::{
 use crate::{
     state_machine::{
         ApplyCommand, DigestSource, Digests, MachineError, Persistent, SnapshotSource, StateMachine,
-        interpreter::Interpreter, replies::Replies,
+        interpreter::Interpreter,
     },
     types::Slot,
 };
@@ -33,6 +34,7 @@ pub(crate) struct Ledger {
     hash: u64,
     /// How the current run will be answered.
     steps: Vec<Step>,
+    answers: Answers,
     /// The slot up to which the machine's database already holds the commands of the current run.
     held: Option<Slot>,
 }
@@ -52,6 +54,7 @@ impl Ledger {
             cache: Cache::new(limits),
             hash: limits.fingerprint(),
             steps: Vec::new(),
+            answers: Answers::default(),
             held: None,
         }
     }
@@ -77,6 +80,12 @@ impl Ledger {
         if let Step::Execute { index, sequence, acked } = step {
             self.steps.push(Step::Skip { index, sequence, acked });
         }
+    }
+
+    /// The next `count` commands get one answer, which [`split`](super::answers::split) takes apart.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn begin_pack(&mut self, count: usize) {
+        self.steps.push(Step::Pack(count));
     }
 
     /// Deduplicates a command, which is `None` if it is malformed. Returns its payload if it is to be executed.
@@ -139,28 +148,52 @@ impl Ledger {
         Ok(after(self.held).len())
     }
 
-    /// Ends the run: pushes an answer for each of its commands, and updates the cache. The last `new` of the `replies` are
-    /// those to the new commands.
-    pub(crate) fn answer(&mut self, upto: Slot, replies: &mut Replies, new: usize, answers: &mut Vec<Bytes>) {
-        let mut new = replies.take_tagged(new);
-        for step in &self.steps {
+    /// Ends the run: pushes an answer for each of its commands, and updates the cache. `put_reply` is called for
+    /// each of the new commands, in order.
+    #[inline]
+    pub(crate) fn answer(
+        &mut self,
+        upto: Slot,
+        answered: &mut Vec<Bytes>,
+        mut put_reply: impl FnMut(&mut Answers),
+    ) {
+        let Self { steps, answers, cache, .. } = self;
+        for step in steps {
             match *step {
-                Step::Execute { index, sequence, acked } => {
-                    // `execute` has checked that there is one reply for each step that consumes one.
-                    let answer = new.next().unwrap_or_default();
-                    self.cache.keep(index, sequence, acked, &answer);
-                    answers.push(answer);
+                Step::Execute { .. } | Step::Bare => {
+                    answers.begin();
+                    answers.put(&[Answer::REPLY]);
+                    put_reply(answers);
+                    if let Step::Execute { index, sequence, acked } = *step {
+                        cache.keep(index, sequence, acked, answers.current());
+                    }
                 }
                 Step::Repeat { index, sequence, acked } => {
-                    let cached = self.cache.get(index, sequence, acked);
-                    answers.push(cached.unwrap_or_else(|| Answer::ReplyDropped.encode()));
+                    answers.begin();
+                    answers.put(
+                        &cache.get(index, sequence, acked).unwrap_or_else(|| Answer::ReplyDropped.encode()),
+                    );
                 }
-                Step::Bare => answers.push(new.next().unwrap_or_default()),
-                Step::Answer(ref answer) => answers.push(answer.encode()),
+                Step::Answer(ref answer) => {
+                    answers.begin();
+                    answers.put(&answer.encode());
+                }
                 Step::Skip { index, sequence, acked } => {
-                    self.cache.keep(index, sequence, acked, Answer::SKIPPED);
+                    cache.keep(index, sequence, acked, Answer::SKIPPED);
+                    continue;
                 }
-                Step::Forget(index) => self.cache.forget(index),
+                Step::Forget(index) => {
+                    cache.forget(index);
+                    continue;
+                }
+                #[cfg(feature = "runtime")]
+                Step::Pack(count) => {
+                    answers.begin_pack(count);
+                    continue;
+                }
+            }
+            if let Some(answer) = answers.end() {
+                answered.push(answer);
             }
         }
         self.applied = upto;

@@ -14,7 +14,7 @@ use crate::{
     recovery::poison::scope,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, Persistent, Provenance, SnapshotSource,
-        StateMachine, interpreter::Interpreter, replies::Replies,
+        StateMachine, interpreter::Interpreter,
     },
     types::Slot,
 };
@@ -27,7 +27,6 @@ pub struct Sessions<M> {
     /// Those of the current run. They are kept for their allocations.
     admitted: Vec<ApplyCommand>,
     returned: Vec<Bytes>,
-    replies: Replies,
 }
 
 impl<M: StateMachine> Sessions<M> {
@@ -39,7 +38,7 @@ impl<M: StateMachine> Sessions<M> {
     /// Wraps `machine`, with the given limits.
     pub fn with_limits(mut machine: M, limits: Limits) -> Self {
         let ledger = Ledger::new(limits, &mut machine);
-        Self { machine, ledger, admitted: Vec::new(), returned: Vec::new(), replies: Replies::default() }
+        Self { machine, ledger, admitted: Vec::new(), returned: Vec::new() }
     }
 
     /// The inner machine.
@@ -66,7 +65,7 @@ impl<M: StateMachine> Sessions<M> {
 impl<M: StateMachine> StateMachine for Sessions<M> {
     forward_state_machine!(
         self.machine,
-        except applied, apply, snapshot, restore, persistent, reaches, may_be_slow, digest, freeze_digest
+        except applied, apply, snapshot, restore, persistent, reaches, may_be_slow, digest, freeze_digest, packing
     );
 
     fn applied(&self) -> Slot {
@@ -87,7 +86,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, answers: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        let Self { machine, ledger, admitted, returned, replies } = self;
+        let Self { machine, ledger, admitted, returned } = self;
         let upto = chosen.upto;
         ledger.begin(machine, upto, &scope::skipped());
         for command in chosen.commands {
@@ -100,9 +99,11 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
         };
         let executed = ledger.execute(machine, upto, admitted, |command| command.slot, apply);
         admitted.clear();
-        replies.truncate(0);
-        returned.drain(..).for_each(|reply| replies.push(&reply));
-        ledger.answer(upto, replies, executed?, answers);
+        let replies = returned.drain(..);
+        let held = replies.len() - executed?;
+        let mut new = replies.skip(held);
+        // `execute` has checked that there is one reply for each new command.
+        ledger.answer(upto, answers, |answer| answer.put(&new.next().unwrap_or_default()));
         Ok(())
     }
 

@@ -57,6 +57,8 @@
 //! database's slot pass through the session table without being executed again. Their replies are lost, so
 //! this replica answers a retry of one with [`ReplyDropped`](Answer::ReplyDropped).
 
+#[cfg_attr(not(feature = "runtime"), allow(dead_code, unused_imports))]
+pub(crate) mod answers;
 #[cfg(feature = "runtime")]
 pub(crate) mod batcher;
 mod cache;

@@ -116,6 +116,9 @@ pub(super) enum Step {
     Answer(Answer),
     /// Drop the replies of a session that has ended. Produces no answer.
     Forget(SessionIndex),
+    /// Join this many of the following answers.
+    #[cfg(feature = "runtime")]
+    Pack(usize),
 }
 
 #[derive(Clone, Debug)]

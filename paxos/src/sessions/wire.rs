@@ -18,7 +18,7 @@ use core::fmt;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::{state_machine::replies::Replies, varint};
+use crate::varint;
 
 /// Identifies a session within a group. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -237,7 +237,7 @@ pub enum Answer {
 
 impl Answer {
     /// The first byte of an encoded [`Answer::Reply`].
-    pub(super) const REPLY: u8 = Replies::TAG;
+    pub(super) const REPLY: u8 = 0;
 
     /// The encoded answer to a retry of a skipped command.
     pub(super) const SKIPPED: &[u8] = &[8];

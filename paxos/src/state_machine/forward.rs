@@ -36,7 +36,7 @@ use super::interface::StateMachine;
 ///
 /// | If the wrapper | list |
 /// |---|---|
-/// | changes commands | `apply`, `may_be_slow` |
+/// | changes commands | `apply`, `may_be_slow`, `packing` |
 /// | changes queries or their answers | `query`, `try_query`, `query_may_be_slow`, `reader`, `freeze_reader` |
 /// | has replicated state of its own | `snapshot`, `restore`, `persistent`, `digest`, `freeze_digest` |
 #[macro_export]
@@ -149,6 +149,11 @@ macro_rules! forward_state_machine {
                 $crate::StateMachine::digest_is_stable(&$inner)
             }
         }
+        $crate::forward_state_machine! { @unless packing $except
+            fn packing(&$this) -> $crate::internal::Packing {
+                $crate::StateMachine::packing(&$inner)
+            }
+        }
     };
     // Expands to the method unless its name is in the list. A macro can compare names only with literal rules.
     (@unless applied [applied $($rest:ident)*] $($method:tt)*) => {};
@@ -169,6 +174,7 @@ macro_rules! forward_state_machine {
     (@unless freeze_digest [freeze_digest $($rest:ident)*] $($method:tt)*) => {};
     (@unless freeze_contents [freeze_contents $($rest:ident)*] $($method:tt)*) => {};
     (@unless digest_is_stable [digest_is_stable $($rest:ident)*] $($method:tt)*) => {};
+    (@unless packing [packing $($rest:ident)*] $($method:tt)*) => {};
     (@unless $name:ident [$other:ident $($rest:ident)*] $($method:tt)*) => {
         $crate::forward_state_machine! { @unless $name [$($rest)*] $($method)* }
     };

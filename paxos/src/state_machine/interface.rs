@@ -9,6 +9,7 @@ use super::{
     comparison::{Contents, DigestSource},
     concurrent::{ParallelReader, SnapshotSource},
     error::{MachineError, QueryError},
+    packing::Packing,
     persistent::Persistent,
 };
 use crate::types::Slot;
@@ -35,6 +36,7 @@ use crate::types::Slot;
 /// | State on disk | [`persistent`](Self::persistent), [`reaches`](Self::reaches) |
 /// | Slow commands and queries | [`may_block`](Self::may_block), [`may_be_slow`](Self::may_be_slow), [`query_may_be_slow`](Self::query_may_be_slow), [`reader`](Self::reader), [`freeze_reader`](Self::freeze_reader) |
 /// | Comparing replicas | [`digest`](Self::digest), [`freeze_digest`](Self::freeze_digest), [`digest_is_stable`](Self::digest_is_stable), [`freeze_contents`](Self::freeze_contents) |
+/// | For the library's own machines | [`packing`](Self::packing) |
 ///
 /// A machine that wraps another one must forward the optional methods too, or their defaults hide the inner
 /// machine's. Use [`forward_state_machine!`](crate::forward_state_machine).
@@ -264,5 +266,11 @@ pub trait StateMachine: Send + 'static {
     /// differ. With `None` they see only the digests.
     fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
         None
+    }
+
+    /// How one command of the log can hold several. Only the machine of a service packs commands, and a wrapper
+    /// passes this on if it leaves them unchanged.
+    fn packing(&self) -> Packing {
+        Packing::NONE
     }
 }

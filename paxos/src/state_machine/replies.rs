@@ -2,57 +2,31 @@
 
 use std::{sync::Arc, vec::Vec};
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use crate::support::quota::{Claim, FREE_BYTES, Quota};
 
-/// The size of an allocation that several short runs share.
-const SHARED_BYTES: usize = 1 << 10;
-/// The rest of a larger allocation is not kept for the next run.
-const MAX_RETAINED_BYTES: usize = 16 << 10;
+/// A larger buffer is not kept for the next run.
+pub(crate) const MAX_RETAINED_BYTES: usize = 16 << 10;
 
-/// The encoded replies to a run of commands. Each follows a tag, so that it is also the answer of a session.
-#[derive(Debug)]
+/// The encoded replies to a run of commands.
+#[derive(Debug, Default)]
 pub struct Replies {
     bytes: BytesMut,
-    /// Where each reply ends. They ascend, and are within `bytes`. A reply without bytes there is in `large`.
+    /// Where each reply ends. They ascend, and are within `bytes`. A reply without bytes there may be in `large`.
     ends: Vec<usize>,
     /// By ascending index.
     large: Vec<(usize, Large)>,
-    /// The buffer has held a large reply.
-    is_inflated: bool,
 }
 
-/// A reply with its tag. It is freed without the rest of its run.
-#[derive(Debug, Default)]
+/// A reply that counts against a quota. It is freed without the rest of its run.
+#[derive(Debug)]
 struct Large {
     bytes: Vec<u8>,
-    _claim: Option<Claim>,
-}
-
-impl AsRef<[u8]> for Large {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl Default for Replies {
-    fn default() -> Self {
-        let bytes = BytesMut::with_capacity(SHARED_BYTES);
-        Self { bytes, ends: Vec::new(), large: Vec::new(), is_inflated: false }
-    }
-}
-
-/// The replies belong to a run, which a copy of their machine has not applied.
-impl Clone for Replies {
-    fn clone(&self) -> Self {
-        Self::default()
-    }
+    claim: Option<Claim>,
 }
 
 impl Replies {
-    pub(crate) const TAG: u8 = 0;
-
     /// How many replies there are.
     pub const fn count(&self) -> usize {
         self.ends.len()
@@ -67,7 +41,6 @@ impl Replies {
     /// `write` must leave the earlier bytes alone.
     #[inline]
     pub(crate) fn push_with(&mut self, write: impl FnOnce(&mut BytesMut)) {
-        self.bytes.put_u8(Self::TAG);
         write(&mut self.bytes);
         self.ends.push(self.bytes.len());
     }
@@ -81,30 +54,13 @@ impl Replies {
     #[cold]
     fn set_last_apart(&mut self, quota: &Arc<Quota>) -> bool {
         let index = self.count() - 1;
-        let tagged = self.tagged(index);
-        let large =
-            quota.claim(tagged.len()).map(|claim| Large { bytes: tagged.into(), _claim: Some(claim) });
-        self.is_inflated = true;
+        let reply = self.get(index);
+        let large = quota.claim(reply.len()).map(|claim| Large { bytes: reply.into(), claim: Some(claim) });
         self.truncate(index);
-        large.map(|large| self.push_large(large)).is_some()
-    }
-
-    fn push_large(&mut self, large: Large) {
-        self.large.push((self.count(), large));
+        let Some(large) = large else { return false };
+        self.large.push((index, large));
         self.ends.push(self.bytes.len());
-    }
-
-    /// Moves the reply at `index` to the end of `other`, behind a prefix. It must not be used here again.
-    #[cfg(feature = "runtime")]
-    pub(crate) fn move_to(&mut self, index: usize, prefix: &[u8], other: &mut Self) {
-        if let Ok(at) = self.large.binary_search_by_key(&index, |(index, _)| *index) {
-            let mut large = core::mem::take(&mut self.large[at].1);
-            large.bytes.reserve_exact(prefix.len());
-            large.bytes.splice(1..1, prefix.iter().copied());
-            other.push_large(large);
-        } else {
-            other.push_with(|bytes| [prefix, self.get(index)].iter().for_each(|part| bytes.put_slice(part)));
-        }
+        true
     }
 
     /// The last reply. It is empty if there is none.
@@ -116,15 +72,25 @@ impl Replies {
     /// The reply at `index`, which must exist.
     #[inline]
     pub(crate) fn get(&self, index: usize) -> &[u8] {
-        &self.tagged(index)[1..]
+        let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
+        match &self.bytes[start..self.ends[index]] {
+            [] => self.find_large(index).map_or(&[], |at| &self.large[at].1.bytes),
+            small => small,
+        }
     }
 
     #[inline]
-    fn tagged(&self, index: usize) -> &[u8] {
-        match &self.bytes[start(&self.ends, index)..self.ends[index]] {
-            [] => &self.large[self.large.partition_point(|(other, _)| *other < index)].1.bytes,
-            small => small,
-        }
+    fn find_large(&self, index: usize) -> Option<usize> {
+        self.large.binary_search_by_key(&index, |(index, _)| *index).ok()
+    }
+
+    /// Frees the reply at `index` if it is large, and returns its claim, which then stands for a copy of it.
+    #[inline]
+    pub(crate) fn release(&mut self, index: usize) -> Option<Claim> {
+        let at = self.find_large(index)?;
+        let (_, large) = &mut self.large[at];
+        large.bytes = Vec::new();
+        large.claim.take()
     }
 
     /// Keeps the first `count` replies, for a machine that rolls back the later commands.
@@ -134,28 +100,20 @@ impl Replies {
         self.large.truncate(self.large.partition_point(|(index, _)| *index < count));
     }
 
-    /// The last `count` replies with their tags. Call `truncate(0)` before anything else.
-    pub(crate) fn take_tagged(&mut self, count: usize) -> impl Iterator<Item = Bytes> {
-        let mut bytes = self.bytes.split().freeze();
-        if bytes.len() > MAX_RETAINED_BYTES || self.is_inflated {
-            self.bytes = BytesMut::with_capacity(SHARED_BYTES);
+    /// Prepares for the next run.
+    pub(crate) fn clear(&mut self) {
+        self.truncate(0);
+        if self.bytes.capacity() > MAX_RETAINED_BYTES {
+            self.bytes = BytesMut::new();
         }
-        if core::mem::take(&mut self.is_inflated) {
-            bytes = Bytes::copy_from_slice(&bytes);
-        }
-        let ends = &self.ends;
-        let first = ends.len() - count;
-        let mut large = self.large.drain(..).filter(move |(index, _)| *index >= first);
-        (first..ends.len()).map(move |index| match start(ends, index)..ends[index] {
-            range if range.is_empty() => large.next().map_or_default(|(_, large)| Bytes::from_owner(large)),
-            range => bytes.slice(range),
-        })
     }
-}
 
-#[inline]
-fn start(ends: &[usize], index: usize) -> usize {
-    index.checked_sub(1).map_or(0, |previous| ends[previous])
+    /// For replies that were not charged.
+    pub(crate) fn into_each(self) -> impl Iterator<Item = Bytes> {
+        let bytes = self.bytes.freeze();
+        let mut start = 0;
+        self.ends.into_iter().map(move |end| bytes.slice(core::mem::replace(&mut start, end)..end))
+    }
 }
 
 #[cfg(all(test, feature = "runtime"))]
@@ -165,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_reply_counts_until_its_last_reference_is_dropped() {
+    fn a_large_reply_counts_until_its_claim_is_dropped() {
         let quota = Quota::new(0);
         let large = vec![7; FREE_BYTES + 1];
         let mut replies = Replies::default();
@@ -175,10 +133,10 @@ mod tests {
         });
         assert_eq!(kept, [true, true, false, true]);
 
-        let mut revised = Replies::default();
-        (0..3).for_each(|index| replies.move_to(index, b"p", &mut revised));
-        let taken: Vec<_> = revised.take_tagged(2).collect();
-        assert_eq!(taken, [[b"\0p", &*large].concat(), b"\0p".into()]);
+        assert_eq!([0, 1, 2].map(|index| replies.get(index)), [&b"a"[..], &large, b""]);
+
+        let taken = [0, 1, 2].map(|index| replies.release(index));
+        replies.clear();
         assert!(quota.claim(1).is_none());
         drop(taken);
         assert!(quota.claim(1).is_some());

@@ -46,6 +46,19 @@ impl Deref for SmallBytes {
     }
 }
 
+/// Short bytes are copied, so that the thread that has allocated them also frees them.
+impl From<Bytes> for SmallBytes {
+    #[inline]
+    fn from(bytes: Bytes) -> Self {
+        if bytes.len() > INLINE_BYTES {
+            return Self::Shared(bytes);
+        }
+        let mut small = Self::EMPTY;
+        small.set(&bytes);
+        small
+    }
+}
+
 impl From<SmallBytes> for Bytes {
     fn from(bytes: SmallBytes) -> Self {
         if let SmallBytes::Shared(bytes) = bytes { bytes } else { Self::copy_from_slice(&bytes) }

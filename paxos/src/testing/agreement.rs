@@ -26,7 +26,7 @@ use self::{
 use crate::{
     recovery::poison::scope,
     service::{self, Machine, machine::untyped::Untyped},
-    sessions::Answer,
+    sessions::{Answer, answers},
     state_machine::{ApplyCommand, Chosen, Digests, StateMachine},
     support::{
         SmallMap,
@@ -134,10 +134,16 @@ impl Record {
         let (commands, replies) = run.unwrap_or_default();
         for (command, reply) in commands.iter().zip(replies).filter(|(command, _)| Some(command.slot) > last)
         {
-            self.log.push(command.clone());
+            let calls = machine.packing().unpack([command.clone()]);
+            self.spent -= BUDGET_PER_COMMAND * calls.len().cast_signed() as i64;
             // The original counts against the node's memory for replies.
-            self.replies.push(Bytes::copy_from_slice(reply));
-            self.spent -= BUDGET_PER_COMMAND;
+            let reply = Bytes::copy_from_slice(reply);
+            if calls.len() > 1 {
+                self.replies.extend(answers::split(&reply));
+            } else {
+                self.replies.push(reply);
+            }
+            self.log.extend(calls);
         }
         if self.spent > BUDGET {
             return;

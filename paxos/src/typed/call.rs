@@ -6,15 +6,19 @@ use bytes::Bytes;
 
 use super::context::{self, Stamp};
 use crate::{
+    recovery::poison::scope,
     state_machine::{ApplyCommand, Chosen, MachineError, replies::Replies},
     support::quota::Quota,
+    types::ProposalId,
 };
 
 /// A command that the service executes, with all that belongs to it.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'a> {
-    /// As the log has it.
+    /// As the log has it, possibly in a pack with others.
     pub logged: &'a ApplyCommand,
+    /// Unlike the id of `logged`, it differs between the calls of a pack.
+    pub id: ProposalId,
     /// The part of the logged bytes that is the service's own command.
     pub payload: &'a [u8],
     /// Whether a database must keep the reply, because the command is the first with its idempotency key.
@@ -30,6 +34,7 @@ impl<'a> Call<'a> {
     pub(crate) fn of(command: &'a ApplyCommand) -> Self {
         Self {
             logged: command,
+            id: command.id,
             payload: &command.payload,
             keeps_reply: false,
             stamp: context::find(command.id),
@@ -45,7 +50,7 @@ impl<'a> Call<'a> {
 
     /// The logged command with only the service's own bytes.
     pub fn to_command(&self) -> ApplyCommand {
-        ApplyCommand { payload: self.logged.payload.slice_ref(self.payload), ..*self.logged }
+        ApplyCommand { payload: self.logged.payload.slice_ref(self.payload), id: self.id, ..*self.logged }
     }
 
     /// Call it after pushing the reply. If the node cannot afford that, the caller learns only that the command was executed.
@@ -62,7 +67,7 @@ impl<'a> Call<'a> {
     /// Runs `execute` in the command's context, and [tracks](ApplyCommand::track) it.
     #[inline]
     pub(crate) fn enter<T, E>(&self, execute: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        self.logged.track(|| context::with_stamp(self.stamp, execute))
+        scope::track(self.logged.slot, self.id, || context::with_stamp(self.stamp, execute))
     }
 }
 
@@ -75,6 +80,6 @@ pub fn apply_as_calls(
     let calls: Vec<_> = chosen.commands.iter().map(Call::of).collect();
     let mut written = Replies::default();
     execute(&calls, &mut written)?;
-    replies.extend(written.take_tagged(written.count()).map(|reply| reply.slice(1..)));
+    replies.extend(written.into_each());
     Ok(())
 }

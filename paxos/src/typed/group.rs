@@ -58,8 +58,11 @@ pub fn decode_command<C: DeserializeOwned>(bytes: &[u8]) -> Result<C, TypedError
 
 /// Like [`encode_command`], for a query.
 pub fn encode_query(query: &impl Serialize) -> Result<Bytes, TypedError> {
-    let bytes = codec::encode(query).map_err(|error| TypedError::Malformed(error.to_string()))?;
-    Ok(bytes.into())
+    encode_small_query(query).map(Bytes::from)
+}
+
+pub(crate) fn encode_small_query(query: &impl Serialize) -> Result<SmallBytes, TypedError> {
+    codec::encode_small(query).map_err(|error| TypedError::Malformed(error.to_string()))
 }
 
 pub(crate) fn decode_query<Q: DeserializeOwned>(bytes: &[u8]) -> Option<Q> {

@@ -15,7 +15,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{Outcome, TypedStateMachine, call::Call, codec, context, digest, read_command};
 use crate::{
     state_machine::{ApplyCommand, MachineError, QueryError, replies::Replies},
-    types::Slot,
+    types::{ProposalId, Slot},
 };
 
 /// Precedes the command of a timer that release 0.2.4 has logged. No service can decode this CBOR array.
@@ -173,13 +173,13 @@ impl<S: Service> Dispatcher<S> {
     #[inline]
     fn dispatch(
         &self,
-        &Call { logged: command, payload, .. }: &Call<'_>,
+        &Call { logged: command, id, payload, .. }: &Call<'_>,
         execute: impl FnOnce(S::Command) -> Result<S::Reply, MachineError>,
     ) -> Result<Outcome<S::Reply>, MachineError> {
         Ok(match read_command(payload) {
             Ok(decoded) => {
                 if self.skipped.contains(&command.slot) {
-                    warn_of_useless_skip(command);
+                    warn_of_useless_skip(command.slot, id);
                 }
                 Outcome::Ok(execute(decoded)?)
             }
@@ -203,9 +203,9 @@ impl<S: Service> Dispatcher<S> {
 }
 
 #[cold]
-fn warn_of_useless_skip(command: &ApplyCommand) {
+fn warn_of_useless_skip(slot: Slot, command: ProposalId) {
     tracing::warn!(
-        slot = %command.slot, command = %command.id,
+        %slot, %command,
         "skip_slots does not apply to a command that can be decoded; use Group::skip"
     );
 }

@@ -241,6 +241,7 @@ async fn poisonous(cluster: &Cluster, shard: GroupId, caller: &Caller, is_remote
     let suspects = meter.groups.iter().find_map(|group| group.poison().borrow().clone()).unwrap().suspects;
     let [suspect] = &suspects[..] else { panic!("{} commands are suspected", suspects.len()) };
     assert_eq!(command_of(suspect), Some(poison));
+    assert!(suspect.id.sequence >> 48 > 0, "the command was not within a pack");
     meter.groups[0].skip(suspect, false).await.unwrap();
     meter.expect_large_batches().await;
     for node in cluster.locals(shard).into_keys() {

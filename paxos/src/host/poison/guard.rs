@@ -43,7 +43,7 @@ use crate::{
     planted::{self, Bug},
     recovery::poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
     snapshot::{Metadata, SnapshotError},
-    state_machine::{ApplyCommand, FaultKind, MachineError},
+    state_machine::{ApplyCommand, FaultKind, MachineError, packing::Packing},
     support::unwind::lock,
     types::{GroupId, Incarnation, NodeId, ProposalId, Slot},
     wire::skip::{Request, Vote},
@@ -65,6 +65,8 @@ pub(crate) enum Admission {
     Apply { skipped: Vec<ApplyCommand> },
     /// Submit the part up to this slot as a run of its own.
     Split(Slot),
+    /// Submit it again with its packs unpacked.
+    Unpack,
     /// Wait for a decision, or at most for `limit`.
     Pause { limit: Option<Duration>, why: String },
 }
@@ -72,6 +74,7 @@ pub(crate) enum Admission {
 pub(crate) struct Guard {
     pub(crate) gate: Gate,
     pub(crate) health: Arc<Health>,
+    pub(crate) packing: Packing,
     group: GroupId,
     node: NodeId,
     metadata: Arc<GroupMetadata>,
@@ -127,6 +130,7 @@ impl Guard {
         reached: Slot,
         stored: Slot,
         boot: u32,
+        packing: Packing,
     ) -> Result<Self, SnapshotError> {
         let group = metadata.group;
         let node = health.node;
@@ -149,6 +153,7 @@ impl Guard {
         Ok(Self {
             gate: Gate::new(!skips.decided.is_empty()),
             health,
+            packing,
             group,
             node,
             metadata,
@@ -222,6 +227,9 @@ impl Guard {
         if let Some(slot) = special {
             if first < last {
                 return Admission::Split(slot.previous().max(first));
+            }
+            if commands.iter().any(|command| self.packing.count(command) > 1) {
+                return Admission::Unpack;
             }
             if let Some(pause) = self.pause(&mut state, slot, commands) {
                 return pause;
@@ -358,7 +366,8 @@ impl Guard {
         state.running = None;
         state.reached = state.reached.max(place.first.previous());
         let error = MachineError { why: format!("{} (while applying {place})", error.why), ..error };
-        let suspects = commands.iter().filter(|it| place.covers(it.slot, it.id)).cloned().collect();
+        let mut suspects = self.packing.unpack(commands.iter().cloned());
+        suspects.retain(|it| place.covers(it.slot, it.id));
         let slot = place.first;
         let description = error.to_string();
         self.report(Some(Poison { state: PoisonState::Failed, slot, suspects, description }));
@@ -565,14 +574,14 @@ impl scope::Tracker for Guard {
         self.begin_wait(run.first, error);
     }
 
-    fn executing(&self, command: Option<&ApplyCommand>) {
+    fn executing(&self, command: Option<(Slot, ProposalId)>) {
         let [slot, node, incarnation, sequence] = &self.executing;
-        if let Some(ApplyCommand { id, .. }) = command {
+        if let Some((_, id)) = command {
             node.store(id.node.0, Relaxed);
             incarnation.store(id.incarnation.0, Relaxed);
             sequence.store(id.sequence, Relaxed);
         }
-        slot.store(command.map_or(0, |command| command.slot.0), Relaxed);
+        slot.store(command.map_or(0, |(slot, _)| slot.0), Relaxed);
         if self.records_commands.load(Relaxed) {
             self.record(Cause::Crash);
         }

@@ -1,5 +1,7 @@
 use std::{collections::VecDeque, vec, vec::Vec};
 
+use bytes::Bytes;
+
 use super::*;
 
 const TARGET: Duration = Duration::from_millis(500);
@@ -10,7 +12,7 @@ fn requests(sizes: &[usize]) -> Vec<Bytes> {
 }
 
 fn admission(count: usize, bytes: usize) -> Admission {
-    Admission::new(Weight { count, bytes })
+    Admission::new(Weight { count, bytes }, Packing::NONE)
 }
 
 #[test]

@@ -125,7 +125,8 @@ impl Callers {
                     return reply
                         .send(|bytes| Err(self.error_of(shared, bytes.unwrap_or(weight.bytes), &answer)));
                 };
-                let took = self.note_applied(shared, earlier + 1, since, now);
+                let packed = weight.count.saturating_sub(reply.commands());
+                let took = self.note_applied(shared, earlier + 1 + packed, since, now);
                 if let Some(suppressed) = self.slow_proposals.note(took, now) {
                     let millis = took.as_millis() as u64;
                     log!(warn, shared, proposal = ?command.id, millis, suppressed, "slow proposal");
@@ -197,7 +198,7 @@ impl Callers {
             self.reads.add(weight.count, took, now);
         }
         match result {
-            Ok(answers) => reply.answer(query, answers, applied),
+            Ok(answers) => reply.answer(query, answers, applied, &shared.answer_quota),
             Err(failure) => reply.refuse(query_failed(shared, failure)),
         }
         match read {

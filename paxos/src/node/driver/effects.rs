@@ -257,7 +257,7 @@ impl Io for Effects<'_> {
         if !run.commands.is_empty() {
             environment.throttle.note_request();
         }
-        callers.note_run(shared, run.commands.len(), took, now);
+        callers.note_run(shared, run.count(), took, now);
     }
 
     #[inline]

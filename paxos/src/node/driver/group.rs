@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, sync::Arc};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot;
 
 use super::{
@@ -13,7 +13,6 @@ use crate::{
     core::PersistId,
     host::{self, Budget, End, GroupStatus, Host, Read, Request, poison::PoisonState},
     node::{
-        admission::Weight,
         environment::Environment,
         event::Event,
         request::{Caller, ReadRequest, Reader, UserRequest},
@@ -26,6 +25,8 @@ use crate::{
 pub(in crate::node) struct Driver {
     host: Host<Caller>,
     executor: Executor,
+    /// Free space for short queries.
+    queries: BytesMut,
     /// The last write that the host knows to be durable.
     durable: PersistId,
     /// Whether the group is in the current iteration or has work left for the next one.
@@ -43,7 +44,7 @@ impl Driver {
         ended: oneshot::Sender<Infallible>,
     ) -> Self {
         let executor = Executor::new(environment, shared, subscribers);
-        Self { host, executor, durable: PersistId(0), is_busy: false, ended }
+        Self { host, executor, queries: BytesMut::new(), durable: PersistId(0), is_busy: false, ended }
     }
 
     /// The group's next timer deadline.
@@ -73,6 +74,7 @@ impl Driver {
         Ok(())
     }
 
+    #[inline]
     pub(in crate::node) fn take_request(&mut self, iteration: &mut Iteration, request: UserRequest) {
         let now = iteration.now;
         let since = request.since();
@@ -80,11 +82,13 @@ impl Driver {
         let io = &mut self.executor.during(iteration);
         match request {
             UserRequest::Propose { commands, reply, deadline, .. } => {
-                let caller = Caller::Proposal { reply, since, weight: Weight::of(commands.all()) };
+                let weight = io.shared().admissions.commands.weigh(commands.all());
+                let caller = Caller::Proposal { reply, since, weight };
                 self.host.request(now, io, caller, Request::Propose { commands, deadline });
             }
             UserRequest::Read(ReadRequest { read, query, reply, deadline, .. }) => {
-                let caller = Caller::Read(Reader { reply, since, read, weight: Weight::of(query.all()) });
+                let caller = Caller::Read(Reader { reply, since, read, weight: query.weight() });
+                let query = query.into_query(&mut self.queries);
                 self.host.request(now, io, caller, Request::Read { read, query, deadline });
             }
         }

@@ -4,12 +4,11 @@ use std::{thread, time::Duration};
 
 use tokio::time::Instant;
 
+use crate::node::yields::Yields;
+
 /// A yield that takes longer than this has given the CPU to unrelated work, not to a thread that submits
 /// writes.
 const QUICK_YIELD: Duration = Duration::from_millis(1);
-/// After this many yields in a row that brought no job, only one in this many is made. A lone client has nothing to
-/// add to its write.
-const MAX_FRUITLESS: u32 = 32;
 /// The maximum number of consecutive writes without a yield.
 const MAX_PAUSE: u32 = 1_023;
 
@@ -23,22 +22,12 @@ pub(super) struct YieldPolicy {
     /// The value of `pause` after the last yield: 0 after a quick one, and roughly doubled after each slow
     /// one.
     last_pause: u32,
-    /// Writes since the last one that found several jobs waiting.
-    fruitless: u32,
+    pub(super) yields: Yields,
 }
 
 impl YieldPolicy {
-    /// Records how many jobs were waiting for a write.
-    pub(super) const fn note_jobs(&mut self, jobs: usize) {
-        self.fruitless = if jobs > 1 { 0 } else { self.fruitless.wrapping_add(1) };
-    }
-
-    const fn is_promising(&self) -> bool {
-        self.fruitless < MAX_FRUITLESS || self.fruitless.is_multiple_of(MAX_FRUITLESS)
-    }
-
     pub(super) fn yield_now(&mut self) {
-        if !self.is_promising() {
+        if !self.yields.is_promising() {
             return;
         }
         if self.pause > 0 {
@@ -61,19 +50,6 @@ mod tests {
     use std::vec::Vec;
 
     use super::*;
-
-    #[test]
-    fn a_lone_client_causes_few_yields_until_jobs_arrive_together() {
-        let mut policy = YieldPolicy::default();
-        let yields = (0..320).filter(|_| {
-            policy.note_jobs(1);
-            policy.is_promising()
-        });
-        assert_eq!(yields.count(), 41);
-        policy.note_jobs(2);
-        policy.note_jobs(1);
-        assert!(policy.is_promising());
-    }
 
     #[test]
     fn slow_yields_back_off_exponentially() {

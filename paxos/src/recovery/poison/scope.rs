@@ -7,12 +7,15 @@ use alloc::{sync::Arc, vec::Vec};
 use core::cell::RefCell;
 use std::thread::LocalKey;
 
-use crate::state_machine::{ApplyCommand, Chosen, MachineError, StateMachine};
+use crate::{
+    state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
+    types::{ProposalId, Slot},
+};
 
 /// Observes which command of a run is executing.
 pub(crate) trait Tracker {
     /// `None` between commands.
-    fn executing(&self, command: Option<&ApplyCommand>);
+    fn executing(&self, command: Option<(Slot, ProposalId)>);
 
     /// The machine will try the run again.
     fn waiting(&self, _why: &MachineError) {}
@@ -41,7 +44,21 @@ pub(crate) fn with_tracker<T>(tracker: Arc<dyn Tracker>, apply: impl FnOnce() ->
     with(&TRACKER, Some(tracker), apply)
 }
 
-pub(crate) fn executing(command: Option<&ApplyCommand>) {
+/// [`ApplyCommand::track`] for a command that may be part of a pack.
+#[inline]
+pub(crate) fn track<T, E>(
+    slot: Slot,
+    id: ProposalId,
+    execute: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    executing(Some((slot, id)));
+    let result = execute()?;
+    executing(None);
+    Ok(result)
+}
+
+#[inline]
+fn executing(command: Option<(Slot, ProposalId)>) {
     TRACKER.with_borrow(|tracker| {
         if let Some(tracker) = tracker {
             tracker.executing(command);
@@ -67,10 +84,7 @@ impl ApplyCommand {
     /// automatically.
     #[inline]
     pub fn track<T, E>(&self, execute: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        executing(Some(self));
-        let result = execute()?;
-        executing(None);
-        Ok(result)
+        track(self.slot, self.id, execute)
     }
 }
 

@@ -1,9 +1,11 @@
 //! The one handle of a service.
 
-use std::{fmt, marker::PhantomData, sync::Arc};
+use std::{boxed::Box, fmt, marker::PhantomData, sync::Arc};
 
 use super::{
     endpoint::Endpoint,
+    leader_history::LeaderHistory,
+    queries::Queries,
     session::{Pending, Session},
     watch::Watch,
 };
@@ -18,8 +20,11 @@ use crate::{
             position::Position,
         },
     },
+    sessions::Batcher,
     support::{small_bytes::SmallBytes, unwind::caught},
-    typed::{Service, TypedError, check_command, decode_reply, encode_query, fingerprint},
+    typed::{
+        Service, TypedError, check_command, decode_reply, encode_query, encode_small_query, fingerprint,
+    },
 };
 
 /// Sends commands and queries to the replicated service `S`.
@@ -33,8 +38,11 @@ pub struct Handle<S> {
 
 pub(super) struct Route {
     pub(super) endpoint: Arc<dyn Endpoint>,
-    /// That of a replica on this node, which need not decode a command again to find its version.
+    /// What the endpoint would use for a call. Going there directly saves allocations, and a replica on this node
+    /// need not decode the command again to find its version.
     session: Option<Arc<Session>>,
+    /// The same for the queries of a replica on this node.
+    queries: Option<Queries>,
 }
 
 impl Route {
@@ -47,6 +55,16 @@ impl Route {
     }
 }
 
+/// A handle whose calls go straight to the `batcher` of `endpoint`.
+pub fn batched_handle<S: Service>(
+    endpoint: impl Endpoint,
+    batcher: Batcher,
+    leaders: Arc<LeaderHistory>,
+) -> Handle<S> {
+    let session = Session { batcher, leaders, announce: Box::new(|_| Ok(())) };
+    Handle::with_route(Arc::new(endpoint), Some(Arc::new(session)), None)
+}
+
 /// For a server that passes on encoded requests.
 pub fn endpoint<S>(handle: &Handle<S>) -> Arc<dyn Endpoint> {
     handle.route.endpoint.clone()
@@ -55,11 +73,15 @@ pub fn endpoint<S>(handle: &Handle<S>) -> Arc<dyn Endpoint> {
 impl<S: Service> Handle<S> {
     /// A handle that sends its requests to `endpoint`.
     pub fn new(endpoint: impl Endpoint) -> Self {
-        Self::with_session(Arc::new(endpoint), None)
+        Self::with_route(Arc::new(endpoint), None, None)
     }
 
-    pub(crate) fn with_session(endpoint: Arc<dyn Endpoint>, session: Option<Arc<Session>>) -> Self {
-        Self { route: Arc::new(Route { endpoint, session }), service: PhantomData }
+    pub(crate) fn with_route(
+        endpoint: Arc<dyn Endpoint>,
+        session: Option<Arc<Session>>,
+        queries: Option<Queries>,
+    ) -> Self {
+        Self { route: Arc::new(Route { endpoint, session, queries }), service: PhantomData }
     }
 
     /// Executes a command exactly once, and returns its reply when it is durable on a majority.
@@ -141,9 +163,15 @@ impl<S: Service> Handle<S> {
         read: Read,
         query: &S::Query,
     ) -> impl Future<Output = Result<S::Answer, Error>> + Send + use<S> {
-        let endpoint = endpoint(self);
-        let query = encode_query(query).map_err(rejected);
-        async move { decode_answer(&endpoint.query(read, query?).await?) }
+        let route = self.route.clone();
+        let query = encode_small_query(query).map_err(rejected);
+        async move {
+            let answer = match &route.queries {
+                Some(queries) => queries.ask(read, query.as_ref().map_err(Error::clone)?).await?,
+                None => SmallBytes::Shared(route.endpoint.query(read, query?.into()).await?),
+            };
+            decode_answer(&answer)
+        }
     }
 
     /// Like [`query`](Self::query). A [`Feed`](crate::service::Feed) after the position returns exactly the commands that the answer

@@ -5,5 +5,6 @@ pub(crate) mod feed;
 pub(crate) mod handle;
 pub(crate) mod leader_history;
 pub(crate) mod pipeline;
+pub(crate) mod queries;
 pub(crate) mod session;
 pub(crate) mod watch;

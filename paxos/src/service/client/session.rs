@@ -1,4 +1,4 @@
-//! The calls of a node's own handles.
+//! The calls of a handle that has its own batcher.
 
 use std::{
     boxed::Box,
@@ -28,26 +28,26 @@ impl Session {
     pub(crate) fn submit(&self, command: SmallBytes, version: u32) -> Result<Pending<'_>, Error> {
         (self.announce)(version)?;
         let began = self.leaders.now();
-        Ok(Pending::Local { leaders: &self.leaders, began, reply: self.batcher.submit(Some(command)) })
+        Ok(Pending::Batched { leaders: &self.leaders, began, reply: self.batcher.submit(Some(command)) })
     }
 }
 
 /// The reply to a call. Nested `async` blocks would each hold a copy of the command.
 pub(crate) enum Pending<'a> {
-    Local { leaders: &'a LeaderHistory, began: u64, reply: Submitted },
+    Batched { leaders: &'a LeaderHistory, began: u64, reply: Submitted },
     Other(Pin<Box<dyn Future<Output = Result<Bytes, Error>> + Send + 'a>>),
 }
 
 impl Future for Pending<'_> {
-    type Output = Result<Bytes, Error>;
+    type Output = Result<SmallBytes, Error>;
 
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut *self {
-            Self::Local { leaders, began, reply } => {
+            Self::Batched { leaders, began, reply } => {
                 Pin::new(reply).poll(cx).map_err(|error| leaders.explain(*began, error.into()))
             }
-            Self::Other(reply) => reply.as_mut().poll(cx),
+            Self::Other(reply) => reply.as_mut().poll(cx).map_ok(SmallBytes::Shared),
         }
     }
 }

@@ -4,7 +4,10 @@ use std::{any::Any, boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
-use super::format::{self, Timer};
+use super::{
+    format::{Entry, Timer},
+    pack,
+};
 use crate::{
     forward_state_machine,
     planted::{self, Bug},
@@ -77,7 +80,7 @@ impl<S: StateMachine> StateMachine for HandWritten<S> {
 impl<S: Service + StateMachine> Executor for HandWritten<S> {
     fn execute(&mut self, upto: Slot, calls: &[Call<'_>], replies: &mut Replies) -> Result<(), MachineError> {
         let commands: Vec<_> = calls.iter().map(Call::to_command).collect();
-        let stamps = calls.iter().filter_map(|call| Some((call.logged.id, call.stamp?))).collect();
+        let stamps = calls.iter().filter_map(|call| Some((call.id, call.stamp?))).collect();
         let mut own = Vec::with_capacity(calls.len());
         context::with_run(stamps, || self.0.apply(Chosen { upto, commands: &commands }, &mut own))?;
         for (index, reply) in own.into_iter().enumerate() {
@@ -92,8 +95,9 @@ impl<S: Service + StateMachine> Executor for HandWritten<S> {
     }
 
     fn entry_may_be_slow(&self, entry: &[u8]) -> bool {
-        let payload =
-            if planted::is(Bug::SlowCallGoesUnnoticed) { Some(entry) } else { format::payload(entry) };
-        payload.is_some_and(|payload| self.0.may_be_slow(payload))
+        if planted::is(Bug::SlowCallGoesUnnoticed) {
+            return self.0.may_be_slow(entry);
+        }
+        pack::entries(entry).filter_map(Entry::own_command).any(|command| self.0.may_be_slow(command))
     }
 }

@@ -4,6 +4,7 @@
 //! entry   = call header, [stamp], payload                a client's command; see `sessions`
 //!         | 3, [stamp], payload                          a timer's command, or an executor's own
 //!         | 3, raise, [uptime]
+//!         | several calls                                see `pack`
 //!         | the opening or closing of a session
 //! raise   = 0x83 0xF1 0x1A version u32 0x1B time u64
 //!         | 0x83 0xEE 0x1A version u32 0x1B time u64     a correction: it also postpones the expiry of idempotency keys
@@ -118,7 +119,7 @@ impl Uptime {
 pub(crate) struct Body<'a> {
     /// The time and the seed.
     pub(crate) stamp: Option<(u64, u64)>,
-    payload: &'a [u8],
+    pub(super) payload: &'a [u8],
 }
 
 impl<'a> Body<'a> {
@@ -161,6 +162,12 @@ impl<'a> Entry<'a> {
 
     pub(super) const fn body(&self) -> Option<Body<'a>> {
         if let Self::Call(_, body) | Self::Bare(body) = self { Some(*body) } else { None }
+    }
+
+    /// The service's own command, if there is one.
+    #[inline]
+    pub(super) fn own_command(self) -> Option<&'a [u8]> {
+        Some(unconditional(unwrapped(self.body()?.payload))).filter(|command| !command.is_empty())
     }
 
     pub(super) const fn is_timer(&self) -> bool {
@@ -298,8 +305,7 @@ pub(crate) fn limiting_raise_after(uptime: Uptime, version: u32, time_ms: u64) -
 /// The service's own command within a log command, if it has one.
 #[inline]
 pub fn payload(command: &[u8]) -> Option<&[u8]> {
-    Some(unconditional(unwrapped(Entry::parse(command).body()?.payload)))
-        .filter(|payload| !payload.is_empty())
+    Entry::parse(command).own_command()
 }
 
 /// A call's payload without its pipeline's header or its key.

@@ -9,6 +9,7 @@ pub(crate) mod format;
 mod frozen;
 pub(crate) mod history;
 pub(crate) mod idempotency;
+pub(crate) mod pack;
 pub(crate) mod pipelines;
 pub(crate) mod position;
 pub(crate) mod published;

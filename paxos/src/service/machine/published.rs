@@ -1,6 +1,7 @@
 //! What a [`Machine`](crate::service::Machine), its queries and the tasks of its replica publish for each other.
 
 use std::{
+    borrow::Borrow,
     boxed::Box,
     ops::Deref,
     sync::{
@@ -10,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep},
@@ -23,9 +23,9 @@ use crate::{
     error::ReadError,
     node::{
         ClusterClock, Group, Moment, Read,
-        results::{self, Charged, ResultQuotas},
+        results::{self, Charged},
     },
-    support::{quota::Quota, unwind::lock},
+    support::{small_bytes::SmallBytes, unwind::lock},
     typed::context::{QueryClock, Stamp},
 };
 
@@ -39,8 +39,6 @@ pub(crate) struct Published {
     state: Mutex<State>,
     /// Set by the replica.
     pub(crate) clock: OnceLock<ClusterClock>,
-    /// Likewise, before the first query.
-    pub(super) answers: OnceLock<Arc<Quota>>,
     pub(crate) watchers: Watchers,
     /// Wakes the timer's task after commands.
     pub(crate) applied: Notify,
@@ -77,43 +75,58 @@ impl Published {
     }
 
     /// Submits a query at the call. If it should be current, and may have had an old time, it is repeated with the right one.
-    pub(crate) fn query<T: Deref<Target = Self>, G: Deref<Target = Group>>(
-        this: T,
-        group: G,
+    #[inline]
+    pub(crate) fn query(
+        this: impl Deref<Target = Self>,
+        group: impl Borrow<Group>,
         read: Read,
-        query: Bytes,
-    ) -> impl Future<Output = Result<Bytes, ReadError>> {
-        let mut untimed = this.untimed_queries.load(Relaxed);
-        let mut submitted = results::submit(&group, this.answers(), read, query.clone());
+        query: impl Borrow<SmallBytes>,
+    ) -> impl Future<Output = Result<SmallBytes, ReadError>> {
+        let untimed = this.untimed_queries.load(Relaxed);
+        let submitted = results::query(group.borrow(), read, query.borrow().clone());
         async move {
-            let mut deadline = None;
-            loop {
-                let answer = match submitted.await? {
-                    Charged::Kept { answer, .. } => answer,
-                    // Boxed, because it is rare.
-                    Charged::Discarded { bytes } => {
-                        Box::pin(results::repeat(&group, this.answers(), bytes, read, query.clone())).await?
-                    }
-                };
-                let must_be_current = matches!(read, Read::Linearizable | Read::Lease);
-                if !must_be_current || this.untimed_queries.load(Relaxed) == untimed {
-                    return Ok(answer);
-                }
-                drop(answer);
-                let deadline = *deadline
-                    .get_or_insert_with(|| Instant::now() + 2 * Duration::from_millis(STEP_TIMEOUT_MS));
-                if Instant::now() >= deadline {
-                    return Err(ReadError::Expired);
-                }
-                sleep(RETRY_DELAY).await;
-                untimed = this.untimed_queries.load(Relaxed);
-                submitted = results::submit(&group, this.answers(), read, query.clone());
+            match submitted.await? {
+                Charged::Kept { answer, .. } if !this.may_be_untimed(read, untimed) => Ok(answer),
+                // Boxed, because it is rare.
+                other => Box::pin(this.repeat(other, untimed, group.borrow(), read, query.borrow())).await,
             }
         }
     }
 
-    fn answers(&self) -> &Arc<Quota> {
-        self.answers.get_or_init(|| ResultQuotas::new(None).answers.clone())
+    /// Whether a read that must be current may have got an old time, since the count of such queries was `untimed`.
+    #[inline]
+    fn may_be_untimed(&self, read: Read, untimed: u64) -> bool {
+        matches!(read, Read::Linearizable | Read::Lease) && self.untimed_queries.load(Relaxed) != untimed
+    }
+
+    /// Repeats a query while its answer is discarded, or may have an old time.
+    async fn repeat(
+        &self,
+        mut charged: Charged,
+        mut untimed: u64,
+        group: &Group,
+        read: Read,
+        query: &SmallBytes,
+    ) -> Result<SmallBytes, ReadError> {
+        let deadline = Instant::now() + 2 * Duration::from_millis(STEP_TIMEOUT_MS);
+        loop {
+            let answer = match charged {
+                Charged::Kept { answer, .. } => answer,
+                Charged::Discarded { bytes } => {
+                    results::repeat(group, bytes, read, query.clone().into()).await?.into()
+                }
+            };
+            if !self.may_be_untimed(read, untimed) {
+                return Ok(answer);
+            }
+            drop(answer);
+            if Instant::now() >= deadline {
+                return Err(ReadError::Expired);
+            }
+            sleep(RETRY_DELAY).await;
+            untimed = self.untimed_queries.load(Relaxed);
+            charged = results::query(group, read, query.clone()).await?;
+        }
     }
 
     pub(super) fn set_state(&self, state: State) {

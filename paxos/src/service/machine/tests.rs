@@ -5,18 +5,21 @@ use std::{
     vec::Vec,
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::{
     Machine,
     format::{self, Uptime, stamp},
+    idempotency::IdempotencyKey,
+    pack::{PACKING, Pack},
+    pipelines::wire::{Header, Kind},
     set_time_back_to,
 };
 use crate::{
     recovery::poison::scope,
     service::{Context, now, seed},
-    sessions::{Answer, Call, Command, Sessions},
+    sessions::{Answer, Call, Command, Sessions, answers},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
     testing::state_machine::{check, check_wrapper},
     typed::{Typed, TypedStateMachine, decode_reply, encode_command, encode_query},
@@ -200,6 +203,91 @@ fn the_retry_of_a_skipped_command_is_refused_also_after_a_snapshot() {
     assert_eq!(diary(&machine), []);
 }
 
+/// Replies with the context of each command, and has a feed.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Contexts;
+
+impl TypedStateMachine for Contexts {
+    type Command = u8;
+    type Reply = (u8, u64, u64);
+    type Query = ();
+    type Answer = ();
+
+    const FEED_BYTES: usize = 1 << 20;
+
+    fn apply(&mut self, command: u8) -> Self::Reply {
+        (command, seed(), crate::service::fencing_token())
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+fn pack(first: Call, payloads: &[Bytes]) -> Bytes {
+    let mut bytes = BytesMut::new();
+    Pack { first, time_ms: 7, seed: 9 }.put(payloads.iter().map(|payload| &**payload), &mut bytes);
+    bytes.freeze()
+}
+
+#[test]
+fn a_pack_has_the_answers_and_the_effect_of_its_calls() {
+    let [mut packed, mut unpacked] = [(); 2].map(|()| Machine::new(Contexts));
+    let call = first_call(&mut packed);
+    first_call(&mut unpacked);
+    assert_eq!(apply(&mut packed, &[raise(1)]), apply(&mut unpacked, &[raise(1)]));
+    let Some(Command::Call(first, _)) = Command::decode(&call) else { panic!("{call:?}") };
+    let keyed = |command| IdempotencyKey::new("key").unwrap().prepend_to(&[command], command.into());
+    let piped = |number, kind| Header { pipeline: 1, name: 0, number, kind }.encode(&[4]);
+    let payloads = [
+        Bytes::from_static(&[1]),
+        keyed(2),
+        piped(1, Kind::First),
+        keyed(2),
+        keyed(3),
+        piped(3, Kind::Next),
+        Bytes::from_static(&[5]),
+        Bytes::from_static(&[6]),
+    ];
+    // The second pack repeats some calls of the first, and the third belongs to no session.
+    let unknown = Call { session: crate::sessions::SessionId(0), ..first };
+    for (first, count) in [(first, 8), (Call { sequence: 5, ..first }, 8), (unknown, 2)] {
+        let upto = packed.applied().next();
+        let whole = [command(upto, 3, &pack(first, &payloads[..count]))];
+        let calls = PACKING.unpack(whole.clone());
+        let [mut of_pack, mut of_calls] = [vec![], vec![]];
+        packed.apply(Chosen { upto, commands: &whole }, &mut of_pack).unwrap();
+        unpacked.apply(Chosen { upto, commands: &calls }, &mut of_calls).unwrap();
+        assert_eq!((of_pack.len(), of_calls.len()), (1, count));
+        assert_eq!(answers::split(&of_pack[0]).collect::<Vec<_>>(), of_calls);
+        assert_eq!((snapshot(&packed), packed.digest()), (snapshot(&unpacked), unpacked.digest()));
+        assert!(calls.is_sorted_by(|one, next| one.id < next.id));
+    }
+}
+
+#[test]
+fn each_call_of_a_pack_has_its_own_seed() {
+    let mut machine = machine::<1>();
+    let Some(Command::Call(first, unit)) = Command::decode(&first_call(&mut machine)) else { panic!() };
+    apply(&mut machine, &[raise(1), pack(first, &[unit.clone(), unit])]).unwrap();
+    assert_eq!(diary(&machine), [Some((7, 0xaeaf_52fe_be70_6064)), Some((7, 0xc02d_8a5e_87af_ea62))]);
+}
+
+#[test]
+fn a_truncated_pack_executes_only_its_complete_calls() {
+    let Some(Command::Call(first, unit)) = Command::decode(&first_call(&mut machine::<1>())) else {
+        panic!()
+    };
+    let whole = pack(first, &[unit.clone(), unit]);
+    let executed = (0..=whole.len()).filter_map(|length| {
+        let mut machine = machine::<1>();
+        first_call(&mut machine);
+        apply(&mut machine, &[raise(1), whole.slice(..length)]).ok()?;
+        Some(diary(&machine).len())
+    });
+    let mut executed: Vec<_> = executed.collect();
+    executed.dedup();
+    assert_eq!(executed, [0, 1, 2]);
+}
+
 #[test]
 fn a_truncated_snapshot_is_an_error() {
     let mut raised = machine::<1>();
@@ -214,6 +302,12 @@ fn a_truncated_snapshot_is_an_error() {
 fn the_stored_forms_are_stable() {
     assert_eq!(stamp(1, 2, &bare())[..], *b"\x03\x84\xf2\x1b\0\0\0\0\0\0\0\x01\x1b\0\0\0\0\0\0\0\x02\xf6");
     assert_eq!(raise(2)[..], *b"\x03\x83\xf1\x1a\0\0\0\x02\x1b\0\0\0\0\0\0\0\x05");
+    let first = Call { session: crate::sessions::SessionId(1), sequence: 3, acked: 2, stamp_ms: 4 };
+    assert_eq!(
+        pack(first, &["a".into(), "bc".into()])[..],
+        *b"\x03\x83\xf1\x1a\xff\xff\xff\xff\x1b\0\0\0\0\0\0\0\x07P\0\x02\0\0\0\0\0\0\0\x09\
+           \0\x01\0\0\0\0\0\0\0\x03\x01\x04\0\0\0\0\0\0\0\x01a\x02bc\0\0\0\0\0\0\0\0\0\0\0\0"
+    );
     let mut machine = machine::<2>();
     apply(&mut machine, &[raise(2)]).unwrap();
     assert_eq!(snapshot(&machine)[..16], *b"PSVF\x02\0\0\0\x05\0\0\0\0\0\0\0");

@@ -6,7 +6,7 @@
 use std::{
     borrow::Cow,
     boxed::Box,
-    io, iter,
+    io, mem,
     sync::{Arc, atomic::Ordering::Relaxed},
     vec::Vec,
 };
@@ -20,6 +20,7 @@ use super::{
     frozen::{Frozen, Prefix},
     history::History,
     idempotency::{Admission, Keyed, Keys, Refusal},
+    pack::{self, PACKING},
     pipelines::{
         Pipelines,
         wire::{self, Header, Verdict},
@@ -37,8 +38,8 @@ use crate::{
     recovery::poison::scope,
     sessions::ledger::{self, Ledger, Salt},
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance,
-        QueryError, SnapshotSource, StateMachine, interpreter::Interpreter, replies::Replies,
+        Chosen, DigestSource, FileCheck, MachineError, ParallelReader, Persistent, Provenance, QueryError,
+        SnapshotSource, StateMachine, interpreter::Interpreter, packing::Packing, replies::Replies,
     },
     support::{quota::Quota, splitmix::mix, unwind::lock},
     typed::{
@@ -84,8 +85,9 @@ pub(crate) struct Untyped {
     pub(crate) service: Declaration,
     ledger: Ledger,
     pub(super) executor: Box<dyn Executor>,
-    /// Those of the current run.
+    /// The buffers of the current run, which are kept for their allocations.
     replies: Replies,
+    kinds: Vec<Kind>,
     quotas: Arc<ResultQuotas>,
     /// For the replies of one run to the callers of other nodes. Only a retry or a feed can ask for those.
     run_quota: Arc<Quota>,
@@ -103,7 +105,7 @@ pub(crate) struct Untyped {
 
 /// Sees the machine after each query, and after each run with its replies.
 #[cfg(feature = "testing")]
-type Observer = dyn Fn(&dyn StateMachine, Option<(&[ApplyCommand], &[Bytes])>) + Send;
+type Observer = dyn Fn(&dyn StateMachine, Option<(&[crate::state_machine::ApplyCommand], &[Bytes])>) + Send;
 
 /// The commands of one `apply`, once the ledger and the keys have admitted them.
 struct Run<'a> {
@@ -111,12 +113,19 @@ struct Run<'a> {
     /// After the last command.
     state: State,
     calls: Vec<Call<'a>>,
-    /// The calls with an idempotency key, by ascending position.
-    keyed: Vec<(usize, Admission)>,
-    /// Likewise those of pipelines.
-    pipelined: Vec<(usize, Verdict)>,
+    /// One for each call.
+    kinds: Vec<Kind>,
     /// The position of the timer's command, if this node's leader task awaits its result.
     timer: Option<(usize, Arc<Expected>)>,
+}
+
+/// What becomes of a call's reply.
+enum Kind {
+    Plain,
+    /// The reply is stored under the call's idempotency key, or replaced.
+    Keyed(Admission),
+    /// The reply follows the verdict and the position after the call.
+    Pipelined(Verdict, Position),
 }
 
 impl Untyped {
@@ -130,6 +139,7 @@ impl Untyped {
             ledger,
             executor,
             replies: Replies::default(),
+            kinds: Vec::new(),
             quotas: ResultQuotas::new(None),
             run_quota: Quota::new(RUN_REPLY_BYTES),
             state: State::default(),
@@ -148,7 +158,6 @@ impl Untyped {
 
     /// Counts its results together with those of the other services of its node.
     pub(crate) fn share_quotas(&mut self, quotas: Arc<ResultQuotas>) {
-        let _ = self.published.answers.set(quotas.answers.clone());
         self.quotas = quotas;
     }
 
@@ -177,69 +186,71 @@ impl Untyped {
             self.published.has_skipped_timer.store(true, Relaxed);
         }
         self.ledger.begin(&mut *self.executor, upto, &skipped);
-        let calls = Vec::with_capacity(commands.len());
-        let mut run =
-            Run { upto, state: self.state, calls, keyed: Vec::new(), pipelined: Vec::new(), timer: None };
+        let count = commands.iter().map(|command| PACKING.count(command)).sum();
+        let calls = Vec::with_capacity(count);
+        let mut run = Run { upto, state: self.state, calls, kinds: mem::take(&mut self.kinds), timer: None };
         for logged in commands {
-            let entry = Entry::parse(&logged.payload);
-            let before_ms = run.state.time_ms;
-            let seed = match run.state.advance(logged, &entry, self.service.version) {
-                Ok(seed) => seed,
-                Err(error) => return logged.track(|| Err(error)),
-            };
-            let time_ms = run.state.time_ms;
-            if let Entry::Raise { is_correction: true, .. } = entry {
-                self.keys.postpone(time_ms - before_ms);
+            let quota = Some(quotas.for_reply_to(logged.id).unwrap_or(run_quota));
+            let entries = pack::entries(&logged.payload);
+            if entries.len() > 1 {
+                self.ledger.begin_pack(entries.len());
             }
-            let command = entry.into_session_command(&logged.payload);
-            let Some(payload) = self.ledger.admit(logged.slot, command) else { continue };
-            if entry.is_timer()
-                && let Some(expected) = self.published.timer_runs.begin(logged.slot, time_ms)
-            {
-                run.timer = Some((run.calls.len(), expected));
+            for (index, entry) in entries.enumerate() {
+                let before_ms = run.state.time_ms;
+                let seed = match run.state.advance(logged, &entry, self.service.version) {
+                    Ok(seed) => seed,
+                    Err(error) => return logged.track(|| Err(error)),
+                };
+                let time_ms = run.state.time_ms;
+                if let Entry::Raise { is_correction: true, .. } = entry {
+                    self.keys.postpone(time_ms - before_ms);
+                }
+                let command = entry.into_session_command(&logged.payload);
+                let Some(payload) = self.ledger.admit(logged.slot, command) else { continue };
+                if entry.is_timer()
+                    && let Some(expected) = self.published.timer_runs.begin(logged.slot, time_ms)
+                {
+                    run.timer = Some((run.calls.len(), expected));
+                }
+                let id = pack::id_of(logged.id, index);
+                let (payload, kind) = self.classify(payload, (logged.slot, id), time_ms);
+                let keeps_reply = matches!(kind, Kind::Keyed(Admission::First(_)));
+                let stamp = seed.map(|seed| run.state.stamp_with(seed));
+                run.calls.push(Call { logged, id, payload, keeps_reply, stamp, quota });
+                run.kinds.push(kind);
             }
-            let (payload, keeps_reply) = if let Some((header, command)) = Header::split(payload) {
-                let verdict = self.pipelines.admit(header);
-                run.pipelined.push((run.calls.len(), verdict));
-                (if verdict == Verdict::Executed { command } else { &[] }, false)
-            } else {
-                Keyed::parse(payload)
-                    .map_or((payload, false), |keyed| self.admit_key(&mut run, logged, &keyed))
-            };
-            run.calls.push(Call {
-                logged,
-                payload,
-                keeps_reply,
-                stamp: seed.map(|seed| run.state.stamp_with(seed)),
-                quota: Some(quotas.for_reply_to(logged.id).unwrap_or(run_quota)),
-            });
         }
         Ok(run)
     }
 
-    /// Returns the command without its key, and whether the key is new. If not, the call is cancelled.
-    #[inline(never)]
-    fn admit_key<'a>(
+    /// Returns the command without its pipeline's header or its key. If either refuses it, the call is cancelled.
+    #[inline]
+    fn classify<'a>(
         &mut self,
-        run: &mut Run<'a>,
-        logged: &ApplyCommand,
-        keyed: &Keyed<'a>,
-    ) -> (&'a [u8], bool) {
-        let has_unstable_order = self.service.has_unstable_order;
-        let admission =
-            self.keys.admit(keyed, (logged.slot, logged.id), run.state.time_ms, has_unstable_order);
+        payload: &'a [u8],
+        origin: (Slot, ProposalId),
+        time_ms: u64,
+    ) -> (&'a [u8], Kind) {
+        if let Some((header, command)) = Header::split(payload) {
+            let verdict = self.pipelines.admit(header);
+            let position = Position::new(self.history.end(origin.0), 0);
+            return (
+                if verdict == Verdict::Executed { command } else { &[] },
+                Kind::Pipelined(verdict, position),
+            );
+        }
+        let Some(keyed) = Keyed::parse(payload) else { return (payload, Kind::Plain) };
+        let admission = self.keys.admit(&keyed, origin, time_ms, self.service.has_unstable_order);
         if let Admission::Refused(Refusal::Full) = admission {
             self.published.refused_keys.fetch_add(1, Relaxed);
         }
-        let is_new = matches!(admission, Admission::First(_));
-        run.keyed.push((run.calls.len(), admission));
-        (if is_new { keyed.command } else { &[] }, is_new)
+        (if matches!(admission, Admission::First(_)) { keyed.command } else { &[] }, Kind::Keyed(admission))
     }
 
     /// Returns how many of the last calls have a reply. A database has executed the others before a restart.
     fn execute(&mut self, run: &Run<'_>) -> Result<usize, MachineError> {
         let replies = &mut self.replies;
-        replies.truncate(0);
+        replies.clear();
         let mut digests = Vec::new();
         let execute = |executor: &mut (dyn Executor + 'static), mut calls: &[Call<'_>]| {
             // The leader appends a timer's command to a slot of its own, when it has applied all earlier ones.
@@ -267,88 +278,101 @@ impl Untyped {
             execute,
         )?;
         if let Some((position, expected)) = &run.timer {
-            let reply =
-                with_replies(&run.calls, &self.replies, new).nth(*position).and_then(|(_, reply)| reply);
+            let reply = run.reply_of(*position, &self.replies, new).map(|index| self.replies.get(index));
             *lock(&expected.observation) =
                 Some(Observation { reply: reply.map(Bytes::copy_from_slice), digests });
         }
         Ok(new)
     }
 
-    /// Adds a run to the feed. If it has calls of pipelines, returns the index and the mark of each call that
-    /// was added.
-    fn record(&mut self, run: &Run<'_>, new: usize) -> Result<Vec<(usize, Mark)>, MachineError> {
-        let mut recorded = Vec::new();
-        for (index, (call, reply)) in with_replies(&run.calls, &self.replies, new).enumerate() {
-            // Even if it was no longer due, because a replica that has lost the reply cannot know that.
-            let payload = format::unconditional(call.payload);
-            // The others are internal to the executor, like a migration, or were answered with an error and had no effect.
-            if !reply.is_some_and(is_executed) && !(self.service.is_command)(payload) {
-                continue;
+    /// Adds a run to the feed, and gives each call of a pipeline its position there.
+    fn record(&mut self, run: &mut Run<'_>, new: usize) -> Result<(), MachineError> {
+        let mut indexes = 0..0;
+        // The feed's mark after each call of a slot, and how many of the slot's calls it has by then.
+        let mut marks = Vec::new();
+        for calls in run.calls.chunk_by(|one, next| one.logged.slot == next.logged.slot) {
+            indexes = indexes.end..indexes.end + calls.len();
+            let mut recorded = 0;
+            for (index, call) in indexes.clone().zip(calls) {
+                recorded += usize::from(self.record_call(call, run.reply_of(index, &self.replies, new))?);
+                marks.push((self.history.end(call.logged.slot), recorded));
             }
-            let retained = match self.service.feed_filter {
-                Some(filter) => call.logged.track(|| Ok::<_, MachineError>(filter(payload)))?,
-                None => Some(payload.into()),
-            };
-            let Some(command) = retained else { continue };
-            let ProposalId { node, incarnation, sequence } = call.logged.id;
-            let sequence = if planted::is(Bug::BatchHasOneFeedPosition) { 0 } else { sequence };
-            let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
-            let reply = reply.filter(|reply| !is_discarded(reply));
-            self.history.add((call.logged.slot, id), &command, reply, self.service.feed_bytes);
-            if !run.pipelined.is_empty() {
-                recorded.push((index, self.history.last()));
-            }
-        }
-        Ok(recorded)
-    }
-
-    /// Puts the verdict and the position in front of the reply to each call of a pipeline.
-    fn complete_pipelined(&mut self, run: &Run<'_>, new: usize, positions: &[Position]) {
-        let mut pipelined = run.pipelined.iter().peekable();
-        let mut revised = Replies::default();
-        let mut prefix = Vec::new();
-        for (index, (reply, position)) in
-            reply_indexes(&run.calls, &self.replies, new).zip(positions).enumerate()
-        {
-            let verdict = pipelined.next_if(|(next, _)| *next == index).map(|(_, verdict)| *verdict);
-            prefix.clear();
-            verdict.inspect(|verdict| verdict.put(*position, &mut prefix));
-            match reply.filter(|_| verdict.is_none_or(|verdict| verdict == Verdict::Executed)) {
-                Some(reply) => self.replies.move_to(reply, &prefix, &mut revised),
-                None => revised.push(&prefix),
-            }
-        }
-        self.replies = revised;
-    }
-
-    /// Stores the replies of a run under their keys, and gives each repeat the reply of its first call.
-    fn complete_keys(&mut self, run: &mut Run<'_>, new: usize) {
-        if !run.keyed.is_empty() {
-            let mut keyed = run.keyed.drain(..).peekable();
-            let mut revised = Replies::default();
-            let replies = reply_indexes(&run.calls, &self.replies, new);
-            for (position, (call, reply)) in run.calls.iter().zip(replies).enumerate() {
-                let position = if planted::is(Bug::KeyTakesNeighborsReply) { position + 1 } else { position };
-                match (keyed.next_if(|(next, _)| *next == position), reply) {
-                    (Some((_, Admission::First(record))), Some(reply)) => {
-                        self.keys.keep(&record, self.replies.get(reply).to_vec().into());
-                        self.replies.move_to(reply, &[], &mut revised);
-                    }
-                    (Some((_, admission)), _) => {
-                        let kept = || self.executor.kept_reply(call).map(Vec::from);
-                        revised.push(&self.keys.complete(admission, kept));
-                        call.charge_reply(&mut revised);
-                    }
-                    (None, Some(reply)) => self.replies.move_to(reply, &[], &mut revised),
-                    (None, None) => revised.push(&[]),
+            for (kind, (mark, earlier)) in run.kinds[indexes.clone()].iter_mut().zip(marks.drain(..)) {
+                if let Kind::Pipelined(_, position) = kind {
+                    *position = Position::new(mark, recorded - earlier);
                 }
             }
-            self.replies = revised;
         }
-        self.keys.expire(run.state.time_ms);
-        if let Some(released) = self.keys.take_released() {
-            self.executor.release_replies(&released);
+        Ok(())
+    }
+
+    /// Returns whether the feed retains the call, whose reply has this index.
+    fn record_call(&mut self, call: &Call<'_>, reply: Option<usize>) -> Result<bool, MachineError> {
+        let slot = call.logged.slot;
+        let reply = reply.map(|index| self.replies.get(index));
+        // Even if it was no longer due, because a replica that has lost the reply cannot know that.
+        let payload = format::unconditional(call.payload);
+        // The others are internal to the executor, like a migration, or were answered with an error and had no effect.
+        if !reply.is_some_and(is_executed) && !(self.service.is_command)(payload) {
+            return Ok(false);
+        }
+        let retained = match self.service.feed_filter {
+            Some(filter) => scope::track(slot, call.id, || Ok::<_, MachineError>(filter(payload)))?,
+            None => Some(payload.into()),
+        };
+        let Some(command) = retained else { return Ok(false) };
+        let ProposalId { node, incarnation, sequence } = call.id;
+        let sequence = if planted::is(Bug::BatchHasOneFeedPosition) { 0 } else { sequence };
+        let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
+        self.history.add(
+            (slot, id),
+            &command,
+            reply.filter(|reply| !is_discarded(reply)),
+            self.service.feed_bytes,
+        );
+        Ok(true)
+    }
+
+    /// Answers the commands of a run, of whose calls the last `new` have a reply.
+    fn answer_run(&mut self, run: &mut Run<'_>, new: usize, answers: &mut Vec<Bytes>) {
+        let Self { ledger, executor, replies, keys, .. } = self;
+        if planted::is(Bug::KeyTakesNeighborsReply) && run.kinds.len() > 1 {
+            run.kinds.rotate_left(1);
+        }
+        let mut calls = run.calls.iter().zip(run.kinds.drain(..));
+        for (call, kind) in calls.by_ref().take(run.calls.len() - new) {
+            if let Kind::Keyed(admission) = kind {
+                keys.complete(admission, || executor.kept_reply(call).map(Vec::from));
+            }
+        }
+        let mut calls = calls.zip(replies.count() - new..);
+        ledger.answer(run.upto, answers, |answer| {
+            // The ledger asks once for each new call.
+            let Some(((call, kind), mut index)) = calls.next() else { return };
+            match kind {
+                Kind::Plain => {}
+                Kind::Keyed(Admission::First(record)) => {
+                    keys.keep(&record, replies.get(index).to_vec().into());
+                }
+                Kind::Keyed(admission) => {
+                    replies.push(&keys.complete(admission, || None));
+                    call.charge_reply(replies);
+                    index = replies.count() - 1;
+                }
+                Kind::Pipelined(verdict, position) => {
+                    answer.put(&verdict.encode(position));
+                    if verdict != Verdict::Executed {
+                        return;
+                    }
+                }
+            }
+            answer.put(replies.get(index));
+            answer.hold(replies.release(index));
+        });
+        replies.clear();
+        keys.expire(run.state.time_ms);
+        if let Some(released) = keys.take_released() {
+            executor.release_replies(&released);
         }
     }
 
@@ -424,47 +448,25 @@ impl Untyped {
     fn install(&mut self, state: State) {
         self.state = state;
         self.published.set_state(state);
-        self.version.send_if_modified(|version| core::mem::replace(version, state.version) != state.version);
-        self.applied.send_replace(self.ledger.applied());
+        self.version.send_if_modified(|version| mem::replace(version, state.version) != state.version);
+        // One receiver is the template that `Replica::applied` clones, and marks as unchanged.
+        self.applied.send_if_modified(|applied| {
+            *applied = self.ledger.applied();
+            self.applied.receiver_count() > 1
+        });
     }
 }
 
-/// The position after each of the calls, of which the feed has `recorded` some after the mark `before`.
-fn positions(calls: &[Call<'_>], before: Mark, mut recorded: &[(usize, Mark)]) -> Vec<Position> {
-    let mut command = before.command;
-    let position = |(index, call): (usize, &Call<'_>)| {
-        if let [(next, mark), rest @ ..] = recorded
-            && *next == index
-        {
-            command = mark.command;
-            recorded = rest;
-        }
-        let slot = call.logged.slot;
-        Position::new(Mark { slot, command }, recorded.partition_point(|(_, later)| later.slot <= slot))
-    };
-    calls.iter().enumerate().map(position).collect()
-}
-
-/// Pairs the calls with their replies, of which only the last `new` exist.
-fn with_replies<'r, 'a>(
-    calls: &'r [Call<'a>],
-    replies: &'r Replies,
-    new: usize,
-) -> impl Iterator<Item = (&'r Call<'a>, Option<&'r [u8]>)> {
-    calls.iter().zip(reply_indexes(calls, replies, new).map(|index| Some(replies.get(index?))))
-}
-
-/// Where the reply of each call is. Only the last `new` have one.
-fn reply_indexes(
-    calls: &[Call<'_>],
-    replies: &Replies,
-    new: usize,
-) -> impl Iterator<Item = Option<usize>> + use<> {
-    iter::repeat_n(None, calls.len() - new).chain((replies.count() - new..replies.count()).map(Some))
+impl Run<'_> {
+    /// The index of the reply to the call at `index`. Only the last `new` calls have one.
+    fn reply_of(&self, index: usize, replies: &Replies, new: usize) -> Option<usize> {
+        let from_end = self.calls.len() - index;
+        (from_end <= new).then(|| replies.count() - from_end)
+    }
 }
 
 impl StateMachine for Untyped {
-    forward_state_machine!(self.executor, except applied, reaches, apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest, query, try_query, query_may_be_slow, reader, freeze_reader);
+    forward_state_machine!(self.executor, except applied, reaches, apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest, query, try_query, query_may_be_slow, reader, freeze_reader, packing);
 
     fn applied(&self) -> Slot {
         self.ledger.applied()
@@ -484,13 +486,11 @@ impl StateMachine for Untyped {
         let mut run = self.admit(chosen, &quotas, &run_quota)?;
         let (executed, changed) = context::collect_changes(|| self.execute(&run));
         let new = executed?;
-        let before = self.history.last();
-        let recorded = if self.service.feed_bytes > 0 { self.record(&run, new)? } else { Vec::new() };
-        self.complete_keys(&mut run, new);
-        if !run.pipelined.is_empty() {
-            self.complete_pipelined(&run, new, &positions(&run.calls, before, &recorded));
+        if self.service.feed_bytes > 0 {
+            self.record(&mut run, new)?;
         }
-        self.ledger.answer(run.upto, &mut self.replies, new, answers);
+        self.answer_run(&mut run, new, answers);
+        self.kinds = run.kinds;
         if !chosen.commands.is_empty() {
             self.install(run.state);
             self.published.watchers.notify(&changed);
@@ -522,6 +522,10 @@ impl StateMachine for Untyped {
 
     fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
         self.executor.freeze_reader().map(|reader| self.with_clock(reader))
+    }
+
+    fn packing(&self) -> Packing {
+        PACKING
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {

@@ -14,6 +14,7 @@ use crate::{
     node::{ClusterClock, Group, Liveness, Moment},
     service::machine::{
         format::{Uptime, limiting_raise_after, raise_after},
+        pack,
         published::Published,
         versions::Versions,
     },
@@ -43,6 +44,7 @@ pub(super) struct Gate {
     pub(super) own_version: u32,
     pub(super) can_limit_reads: bool,
     pub(super) max_command_bytes: usize,
+    pub(super) max_batch_commands: usize,
     pub(super) uses_threads: bool,
     /// The version that an encoded command needs, or why it cannot be decoded.
     pub(super) version_of: fn(&[u8]) -> Result<u32, String>,
@@ -109,6 +111,13 @@ impl Gate {
         };
         // The holds are read last, so that none is older than the announcement that it came with.
         all.with_holds(&self.liveness.library_versions(own.0, &membership))
+    }
+
+    /// How many calls a pack may hold: one while a member may be unable to read more.
+    pub(super) fn max_packed_calls(&self) -> usize {
+        let membership = self.membership.borrow().clone();
+        let lowest = self.liveness.library_versions(self.group.node(), &membership).lowest();
+        if lowest < pack::LIBRARY_VERSION { 1 } else { self.max_batch_commands.min(pack::MAX_CALLS) }
     }
 
     pub(super) fn moment(&self) -> Option<Moment> {

@@ -2,7 +2,7 @@
 
 use std::{
     boxed::Box,
-    future::ready,
+    iter,
     sync::{
         Mutex,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -11,7 +11,7 @@ use std::{
     vec::Vec,
 };
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::gate::{Gate, OVERLOADED};
 use crate::{
@@ -21,9 +21,12 @@ use crate::{
     planted::{self, Bug},
     service::{
         error::Error,
-        machine::format::{STAMP_BYTES, put_stamped},
+        machine::{
+            format::{STAMP_BYTES, put_stamped},
+            pack::{self, Pack},
+        },
     },
-    sessions::{Call, Command, Link, Outcomes},
+    sessions::{Call, Command, Link, Outcomes, answers},
     support::unwind::lock,
 };
 
@@ -42,7 +45,7 @@ struct Batch<'a> {
     active_version: u32,
     is_checked: bool,
     time_ms: Option<u64>,
-    seeds: fastrand::Rng,
+    max_packed_calls: usize,
     buffer: BytesMut,
 }
 
@@ -73,31 +76,78 @@ impl Intake {
 }
 
 impl Batch<'_> {
-    /// Writes the log entry for a session's command to the buffer.
+    /// Writes the command of the log that holds `command`, and as many of the `following` ones as it can. Returns
+    /// how many it holds.
     #[inline]
-    fn admit(&mut self, command: &Command<&[u8]>) -> Result<(), ProposeError> {
-        match *command {
-            Command::Call(call, payload) => match self.check(call, payload)? {
-                Some((time_ms, seed)) => {
-                    call.put(&mut self.buffer);
-                    put_stamped(&mut self.buffer, time_ms, seed, payload);
-                }
-                None => command.put(&mut self.buffer),
-            },
+    fn admit(
+        &mut self,
+        command: &Command<&[u8]>,
+        following: &[Command<&[u8]>],
+    ) -> Result<usize, ProposeError> {
+        let (first, payload) = match *command {
+            Command::Call(call, payload) => (call, payload),
             Command::Bare(_) => {
                 return Err(ProposeError::Invalid("the command belongs to no session".into()));
             }
-            Command::Open { .. } | Command::Close { .. } => command.put(&mut self.buffer),
+            Command::Open { .. } | Command::Close { .. } => {
+                command.put(&mut self.buffer);
+                return Ok(1);
+            }
+        };
+        // A cancellation needs no clock, but the archive expects a stamp on every call.
+        if payload.is_empty() && self.active_version > 0 {
+            first.put(&mut self.buffer);
+            put_stamped(&mut self.buffer, 0, 0, payload);
+            return Ok(1);
         }
-        Ok(())
+        let Some(time_ms) = self.check(first, payload)? else {
+            command.put(&mut self.buffer);
+            return Ok(1);
+        };
+        let seed = fastrand::u64(..);
+        let payloads = self.pack_with(first, payload, following);
+        if payloads.is_empty() {
+            first.put(&mut self.buffer);
+            put_stamped(&mut self.buffer, time_ms, seed, payload);
+            return Ok(1);
+        }
+        let count = payloads.len();
+        Pack { first, time_ms, seed }.put(payloads.into_iter(), &mut self.buffer);
+        Ok(count)
     }
 
-    /// Returns the time and the seed of a call that is admitted. At version 0 it has none.
+    /// The payloads of the pack that begins with an admitted call. Empty if none of the `following` can join it.
+    fn pack_with<'c>(
+        &mut self,
+        first: Call,
+        payload: &'c [u8],
+        following: &[Command<&'c [u8]>],
+    ) -> Vec<&'c [u8]> {
+        let max_bytes = self.gate.max_command_bytes.min(pack::MAX_BYTES);
+        let mut payloads = Vec::new();
+        let mut bytes = pack::HEADER_BYTES + pack::MIN_CALL_BYTES + payload.len();
+        for (command, index) in following.iter().zip(1..self.max_packed_calls as u64) {
+            let Command::Call(call, next) = *command else { break };
+            bytes += pack::MIN_CALL_BYTES + next.len();
+            let is_next =
+                call.sequence.checked_sub(index).map(|sequence| Call { sequence, ..call }) == Some(first);
+            if !is_next || next.is_empty() || bytes > max_bytes || self.check(call, next).is_err() {
+                break;
+            }
+            if payloads.is_empty() {
+                payloads.reserve_exact(self.max_packed_calls.min(1 + following.len()));
+                payloads.push(payload);
+            }
+            payloads.push(next);
+        }
+        payloads
+    }
+
+    /// Returns the time of a call that is admitted. At version 0 it has none.
     #[inline]
-    fn check(&mut self, call: Call, payload: &[u8]) -> Result<Option<(u64, u64)>, ProposeError> {
-        // A cancellation needs no clock, but the archive expects a stamp on every call.
+    fn check(&mut self, call: Call, payload: &[u8]) -> Result<Option<u64>, ProposeError> {
         if payload.is_empty() {
-            return Ok((self.active_version > 0).then_some((0, 0)));
+            return Ok(None);
         }
         if let Some((earlier, error)) = self.refused {
             if earlier.session == call.session && (call.acked..call.sequence).contains(&earlier.sequence) {
@@ -119,7 +169,7 @@ impl Batch<'_> {
                 error => error,
             },
             _ if self.active_version == 0 => return Ok(None),
-            Some(time_ms) => return Ok(Some((time_ms, self.seeds.u64(..)))),
+            Some(time_ms) => return Ok(Some(time_ms)),
             None => self.gate.cut_off(),
         };
         *self.refused = Some((call, error.clone()));
@@ -137,37 +187,33 @@ impl Link for Intake {
             active_version,
             is_checked: self.max_needed.load(Relaxed) <= active_version.min(u32::MAX - 1),
             time_ms: self.gate.time_ms(),
-            seeds: fastrand::Rng::new(),
+            max_packed_calls: if commands.len() > 1 { self.gate.max_packed_calls() } else { 1 },
             buffer: BytesMut::with_capacity(
                 commands.iter().map(|command| command.max_bytes() + STAMP_BYTES).sum(),
             ),
         };
-        let mut entries = Vec::with_capacity(commands.len());
-        let mut errors = Vec::new();
-        for (index, command) in commands.iter().enumerate() {
-            match batch.admit(command) {
-                Ok(()) => entries.push(batch.buffer.split().freeze()),
-                Err(error) => errors.push((index, error)),
+        let mut entries = Vec::new();
+        // For each entry, how many commands it holds. In between, the errors of those that are refused here.
+        let mut parts = Vec::new();
+        let mut rest = commands;
+        while let [command, following @ ..] = rest {
+            let part = batch.admit(command, following);
+            if part.is_ok() {
+                entries.push(batch.buffer.split().freeze());
             }
-        }
-        if entries.is_empty() {
-            return Box::pin(ready(errors.into_iter().map(|(_, error)| Err(error)).collect()));
+            rest = &rest[length_of(&part)..];
+            parts.push(part);
         }
         let (outcomes, admitted) = self.gate.group.propose_prefix(entries, Some(timeout));
-        let first_refused =
-            errors.iter().fold(admitted, |position, (index, _)| position + usize::from(*index <= position));
-        if let Some(Command::Call(call, _)) = commands.get(first_refused) {
+        let mut proposed = 0..admitted;
+        let before_refusal = parts.iter().take_while(|part| part.is_err() || proposed.next().is_some());
+        if let Some(Command::Call(call, _)) = commands.get(before_refusal.map(length_of).sum::<usize>()) {
             *refused = Some((*call, OVERLOADED));
         }
-        Box::pin(async move {
-            let mut outcomes = outcomes.await;
-            // The indexes ascend, so all earlier outcomes are in place.
-            for (index, error) in errors {
-                let index = if planted::is(Bug::RefusalShiftsReplies) { outcomes.len() } else { index };
-                outcomes.insert(index, Err(error));
-            }
-            outcomes
-        })
+        if planted::is(Bug::RefusalShiftsReplies) {
+            parts.sort_by_key(Result::is_err);
+        }
+        Box::pin(async move { spread(outcomes.await, parts) })
     }
 
     fn is_steady(&self) -> bool {
@@ -177,4 +223,31 @@ impl Link for Intake {
     fn keeps_order(&self) -> bool {
         true
     }
+}
+
+/// How many commands an entry holds, or why one command has none.
+type Part = Result<usize, ProposeError>;
+
+fn length_of(part: &Part) -> usize {
+    *part.as_ref().unwrap_or(&1)
+}
+
+/// Turns the outcomes of the entries into those of the commands.
+fn spread(
+    of_entries: Vec<Result<Bytes, ProposeError>>,
+    parts: Vec<Part>,
+) -> Vec<Result<Bytes, ProposeError>> {
+    if parts.iter().all(|part| *part == Ok(1)) {
+        return of_entries;
+    }
+    let mut of_entries = of_entries.into_iter();
+    let mut outcomes = Vec::with_capacity(parts.iter().map(length_of).sum());
+    for part in parts {
+        let count = length_of(&part);
+        match part.and_then(|_| of_entries.next().unwrap_or(Err(ProposeError::Unknown))) {
+            Ok(pack) if count > 1 => outcomes.extend(answers::split(&pack).map(Ok)),
+            outcome => outcomes.extend(iter::repeat_n(outcome, count)),
+        }
+    }
+    outcomes
 }

@@ -12,10 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::{sync::watch, time::sleep};
 
 use super::{
     evaluations::{Evaluated, Evaluations, SharedRead},
@@ -31,6 +28,7 @@ use crate::{
             endpoint::{Cursor, Endpoint, hash},
             handle::Handle,
             leader_history::LeaderHistory,
+            queries::Queries,
             session::Session,
         },
         error::Error,
@@ -43,17 +41,14 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_DELAY: Duration = Duration::from_millis(10);
 const STALE: Read = Read::Stale { at_least: Slot::ZERO };
 
 pub(super) struct Local {
     session: Arc<Session>,
-    group: Group,
-    published: Arc<Published>,
+    queries: Queries,
     topic_of: fn(&[u8]) -> Option<Topic>,
     barrier: SharedRead<Slot>,
     evaluations: Evaluations,
-    leaders: Arc<LeaderHistory>,
 }
 
 impl Local {
@@ -74,24 +69,23 @@ impl Local {
         let announce = Box::new(move |version| intake.expect(version));
         Self {
             session: Arc::new(Session { batcher, leaders: leaders.clone(), announce }),
-            group,
-            published,
+            queries: Queries { group, published, leaders },
             topic_of,
             barrier: SharedRead::default(),
             evaluations: Evaluations::new(),
-            leaders,
         }
     }
 
     pub(super) fn into_handle<S: Service>(self) -> Handle<S> {
         let session = self.session.clone();
-        Handle::with_session(Arc::new(self), Some(session))
+        let queries = self.queries.clone();
+        Handle::with_route(Arc::new(self), Some(session), Some(queries))
     }
 
     async fn evaluate(&self, subscription: &Subscription<'_>, query: &Bytes) -> Result<Evaluated, ReadError> {
         // A replica that has stopped fails the watch at its next step.
         let progress = subscription.progress().unwrap_or_default();
-        let answer = self.group.query(STALE, query.clone()).await?;
+        let answer = self.queries.group.query(STALE, query.clone()).await?;
         Ok(Evaluated { hash: hash(&answer), answer, progress })
     }
 }
@@ -99,28 +93,17 @@ impl Local {
 #[async_trait]
 impl Endpoint for Local {
     async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
-        self.session.submit(SmallBytes::Shared(command), u32::MAX)?.await
+        self.session.submit(SmallBytes::Shared(command), u32::MAX)?.await.map(Bytes::from)
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
-        let began = self.leaders.now();
-        let attempt = || Published::query(&*self.published, &self.group, read, query.clone());
-        let deadline = Instant::now() + ClientOptions::default().deadline;
-        let mut answer = attempt().await;
-        // The group has waited for a leader, but only for as long as one election takes.
-        while answer == Err(ReadError::Expired)
-            && (!matches!(read, Read::Stale { .. }) || self.group.may_be_behind())
-            && Instant::now() < deadline
-        {
-            sleep(RETRY_DELAY).await;
-            answer = attempt().await;
-        }
-        answer.map_err(|error| self.leaders.explain(began, error.into()))
+        self.queries.ask(read, &SmallBytes::Shared(query)).await.map(Bytes::from)
     }
 
     async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), Error> {
+        let Queries { group, published, leaders } = &self.queries;
         // In this order, a command is either counted, or signalled, or both.
-        let mut subscription = self.published.watchers.subscribe((self.topic_of)(&query))?;
+        let mut subscription = published.watchers.subscribe((self.topic_of)(&query))?;
         let (seen_runs, seen_hash) = after.and_then(|cursor| cursor.seen).unzip();
         if planted::is(Bug::WatchMissesChange) && seen_runs.is_some() {
             subscription.changed().await;
@@ -130,9 +113,9 @@ impl Endpoint for Local {
             let (epoch, runs) = subscription.progress()?;
             match after {
                 None if !planted::is(Bug::WatchResumesStale) => {
-                    let began = self.leaders.now();
-                    let barrier = self.barrier.get(|_| false, || self.group.read_barrier()).await;
-                    barrier.map_err(|error| self.leaders.explain(began, error.into()))?;
+                    let began = leaders.now();
+                    let barrier = self.barrier.get(|_| false, || group.read_barrier()).await;
+                    barrier.map_err(|error| leaders.explain(began, error.into()))?;
                 }
                 Some(cursor) if cursor.epoch != epoch => {
                     return Err(Error::Unavailable("the watch must start again".into()));
@@ -143,10 +126,10 @@ impl Endpoint for Local {
                 let is_current =
                     |last: &Evaluated| after.is_some() && last.progress.0 == epoch && last.progress.1 >= runs;
                 let evaluate = || self.evaluations.paced(self.evaluate(&subscription, &query));
-                let began = self.leaders.now();
+                let began = leaders.now();
                 let evaluated = share.read.get(is_current, evaluate).await;
                 let Evaluated { answer, hash, progress } =
-                    evaluated.map_err(|error| self.leaders.explain(began, error.into()))?;
+                    evaluated.map_err(|error| leaders.explain(began, error.into()))?;
                 if seen_hash != Some(hash) {
                     return Ok((answer, Cursor { epoch, seen: Some((progress.1, hash)) }));
                 }

@@ -19,7 +19,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::sync::watch;
 
 use self::{gate::Gate, intake::Intake, local::Local};
@@ -44,7 +44,7 @@ use crate::{
     },
     sessions::Link,
     state_machine::StateMachine,
-    support::{opaque::Opaque, tasks::spawn, unwind::caught},
+    support::{opaque::Opaque, small_bytes::SmallBytes, tasks::spawn, unwind::caught},
     typed::{Service, TypedStateMachine, decode_command, decode_query, topics::Topic},
     types::{GroupId, Membership, Slot},
 };
@@ -192,7 +192,8 @@ pub fn query_encoded<S: Service>(
     read: Read,
     query: Bytes,
 ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<S> {
-    Published::query(replica.gate.published.clone(), Box::new(replica.group.clone()), read, query)
+    Published::query(replica.gate.published.clone(), replica.group.clone(), read, SmallBytes::Shared(query))
+        .map(|answer| answer.map(Bytes::from))
 }
 
 /// The time in Unix milliseconds and the encoded command of the replica's timer.
@@ -283,6 +284,7 @@ impl Prepared {
             leader: group.leader(),
             clock: node.clock(),
             max_command_bytes: node.replica_config().max_command_bytes,
+            max_batch_commands: node.replica_config().max_batch_commands,
             uses_threads: node.uses_threads(),
             group: group.clone(),
             liveness: node.liveness(),

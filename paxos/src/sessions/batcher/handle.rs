@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::{Level, Span};
 
@@ -48,8 +49,8 @@ impl Batcher {
     }
 
     /// Like [`SessionClient::call`](crate::sessions::SessionClient::call), but submits the command before it returns.
-    pub fn call(&self, command: Bytes) -> Submitted {
-        self.submit(Some(SmallBytes::Shared(command)))
+    pub fn call(&self, command: Bytes) -> impl Future<Output = Result<Bytes, SessionError>> + Send + use<> {
+        self.submit(Some(SmallBytes::Shared(command))).map(|reply| reply.map(Bytes::from))
     }
 
     /// Ends the session after the earlier calls. A later call opens a new one.
@@ -70,10 +71,10 @@ impl Batcher {
 
 /// The result of a call. Unlike an `async` block it is one word, which keeps the futures of all callers small.
 #[derive(Debug)]
-pub struct Submitted(oneshot::Receiver<Result<Bytes, SessionError>>);
+pub(crate) struct Submitted(oneshot::Receiver<Result<SmallBytes, SessionError>>);
 
 impl Future for Submitted {
-    type Output = Result<Bytes, SessionError>;
+    type Output = Result<SmallBytes, SessionError>;
 
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

@@ -28,9 +28,10 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::handle::Submitted;
 pub use self::{
     error::SessionError,
-    handle::{Batcher, Submitted},
+    handle::Batcher,
     link::{Link, Outcomes},
     options::ClientOptions,
 };

@@ -27,7 +27,7 @@ pub(super) struct Call {
     pub(super) began: Instant,
     /// The caller's span, while the spans of commands are enabled.
     pub(super) span: Option<Box<Span>>,
-    pub(super) reply: oneshot::Sender<Result<Bytes, SessionError>>,
+    pub(super) reply: oneshot::Sender<Result<SmallBytes, SessionError>>,
 }
 
 impl Call {
@@ -39,8 +39,9 @@ impl Call {
         CALL_BYTES + self.payload().len()
     }
 
+    #[inline]
     pub(super) fn answer(self, result: Result<Bytes, SessionError>) {
-        let _ = self.reply.send(result);
+        let _ = self.reply.send(result.map(SmallBytes::from));
     }
 
     pub(super) fn refuse(self, why: ProposeError) {

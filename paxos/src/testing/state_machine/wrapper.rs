@@ -14,6 +14,7 @@ use crate::{
     state_machine::{
         ApplyCommand, Chosen, DigestSource, FaultKind, FileCheck, MachineError, ParallelReader, Persistent,
         Provenance, QueryError, ReadView, SnapshotSource, StateMachine, interpreter::Interpreter,
+        packing::Packing,
     },
     types::{Ballot, ProposalId, Slot},
 };
@@ -233,6 +234,11 @@ impl StateMachine for Probe {
 
     fn digest_is_stable(&self) -> bool {
         true
+    }
+
+    /// Not checked, because a wrapper that changes commands cannot pass it on.
+    fn packing(&self) -> Packing {
+        Packing::NONE
     }
 }
 

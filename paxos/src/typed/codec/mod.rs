@@ -41,7 +41,7 @@ pub(super) use self::{
     size::size,
 };
 use self::{digest::Digest, places::Places, reader::Reader, slice::Dialect, writer::Writer};
-use crate::state_machine::Visit;
+use crate::{state_machine::Visit, support::small_bytes::SmallBytes};
 
 /// The nesting limit on a thread started by [`on_deep_stack`](crate::snapshot::on_deep_stack).
 pub(crate) const MAX_LEVELS: usize = 4_096;
@@ -74,6 +74,13 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, Fault> {
     let mut bytes = Vec::new();
     write(value, &mut bytes, SHALLOW)?;
     Ok(bytes)
+}
+
+/// Like [`encode`], without an allocation for a short value.
+pub(super) fn encode_small(value: &impl Serialize) -> Result<SmallBytes, Fault> {
+    let mut buffer = buffer::Buffer::with_capacity(0);
+    write(value, &mut buffer, SHALLOW)?;
+    Ok(buffer.into_bytes())
 }
 
 /// Decodes a value that must span all of `bytes`.

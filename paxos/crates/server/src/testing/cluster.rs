@@ -221,8 +221,8 @@ fn frequent_snapshots() -> Config {
     config.replica.snapshot_entries = 16;
     config.replica.keep_entries = 4;
     config.replica.max_laggard_entries = 0;
-    // Otherwise thousands of concurrent commands would fill only a few entries.
-    config.replica.max_batch_commands = 4;
+    // Otherwise thousands of concurrent commands would fill only a few entries. This permits two packs of two calls.
+    config.replica.max_batch_commands = 2;
     // The cache would supply the entries that were trimmed.
     config.replica.max_cache_bytes = 1;
     config

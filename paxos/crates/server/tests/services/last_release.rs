@@ -33,6 +33,7 @@ pub(crate) fn released(name: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
         return None;
     };
     let mut cluster = Cluster::new(name);
+    cluster.holds_rollback = true;
     let old = Path::new(&directory).join(format!("{name}-{LAST}"));
     let new = std::mem::replace(&mut cluster.program, old.clone());
     Some((
@@ -110,6 +111,36 @@ async fn an_idempotency_key_holds_through_an_upgrade_and_a_rollback() {
             assert_eq!(grant(key).await.unwrap().as_ref(), Ok(lease));
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools"]
+async fn without_a_hold_the_last_release_halts_at_a_pack_and_recovers_with_the_new_program() {
+    let Some((mut cluster, steps)) = released("coordinator") else { return };
+    let [(_, new), .., (_, old)] = &steps[..] else { panic!("{steps:?}") };
+    cluster.holds_rollback = false;
+    cluster.program = new.clone();
+    cluster.bootstrap("");
+    let config =
+        ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
+    let service = client::connect::<Coordinator>(config).await.unwrap();
+    cluster.stop(3);
+    let write = |key: usize| Command::Put { key: format!("keys/{key}"), value: String::new(), lease: None };
+    for round in 0..10 {
+        let writes = join_all((0..20).map(|key| service.call(&write(20 * round + key)))).await;
+        assert!(writes.iter().all(|write| matches!(write, Ok(Ok(_)))), "{writes:?}");
+    }
+
+    cluster.program = old.clone();
+    cluster.start(3, "");
+    eventually("version 4294967295 of the service", || cluster.log(3));
+    assert!(!cluster.log(3).contains("skip it"), "{}", cluster.log(3));
+    cluster.kill(3);
+    cluster.program = new.clone();
+    cluster.start(3, "");
+    cluster.wait_until_healthy();
+    eventually("(0, ", || format!("{:?}", cluster.run(&cluster.remote("member diff"))));
+    assert_eq!(service.query(&"keys/".into()).await.unwrap().len(), 200);
 }
 
 #[test]

@@ -24,6 +24,8 @@ pub(crate) struct Cluster {
     pub(crate) program: PathBuf,
     name: String,
     pub(crate) release: &'static str,
+    /// Sets the variable of `--hold-level`, which release 0.3.0 ignores.
+    pub(crate) holds_rollback: bool,
     is_secure: bool,
     ports: Vec<u16>,
     nodes: Processes,
@@ -39,6 +41,7 @@ impl Cluster {
             program,
             name: name.into(),
             release: "1",
+            holds_rollback: false,
             is_secure: false,
             ports: free_ports(3 * (NODES + 1)),
             nodes: Processes::new(directory.path()),
@@ -79,6 +82,9 @@ impl Cluster {
         let mut command = Command::new(&self.program);
         command.args(line.split_whitespace()).current_dir(&self.directory);
         command.env("PROGRAM", &self.name).env("RELEASE", self.release);
+        if self.holds_rollback {
+            command.env(format!("{}_HOLD_LEVEL", self.name.to_uppercase()), "true");
+        }
         command
     }
 

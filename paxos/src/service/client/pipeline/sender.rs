@@ -273,5 +273,5 @@ impl Drop for Sender {
 }
 
 async fn submit(route: Arc<Route>, command: Bytes, version: u32) -> Result<Bytes, Error> {
-    route.submit(SmallBytes::Shared(command), version)?.await
+    route.submit(SmallBytes::Shared(command), version)?.await.map(Bytes::from)
 }

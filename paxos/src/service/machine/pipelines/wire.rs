@@ -100,10 +100,13 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    /// Writes what precedes the service's reply.
-    pub(crate) fn put(self, position: Position, to: &mut impl BufMut) {
-        to.put_slice(&[0xff, self as u8]);
-        position.put(to);
+    /// What precedes the service's reply.
+    pub(crate) fn encode(self, position: Position) -> [u8; 2 + Position::BYTES] {
+        let mut bytes = [0xff; _];
+        let mut free = &mut bytes[1..];
+        free.put_u8(self as u8);
+        position.put(&mut free);
+        bytes
     }
 
     /// Also returns the service's reply.
@@ -121,6 +124,7 @@ fn put_part(to: &mut Vec<u8>, part: &[u8]) {
 }
 
 /// The queries or the answers of a batch, up to the first that is malformed.
+#[inline]
 pub(crate) fn parts(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     iter::from_fn(move || {
         let length = varint::take(&mut bytes)?.try_into().ok()?;

@@ -211,7 +211,6 @@ impl Instance {
                     self.direct_reads.note(&request);
                     self.outputs.requests.begin(cx, &self.outputs.monitor, caller.token, &request);
                     self.call(cx, |host, now, port| {
-                        port.is_request = true;
                         host.request(now, port, caller, request);
                         Ok(())
                     })?;
@@ -237,7 +236,10 @@ impl Instance {
     /// The last phase of a cycle: lets the host call its machine, and schedules the next cycle.
     pub(super) fn work(&mut self, cx: &mut Context<'_, '_>, budget: &mut Budget) -> Result<(), Stop> {
         let before = self.applied();
-        self.is_due = self.call(cx, |host, now, port| host.work(now, port, budget))?;
+        self.is_due = self.call(cx, |host, now, port| {
+            port.is_working = true;
+            host.work(now, port, budget)
+        })?;
         // The host tolerates a machine that cannot be frozen, but a workload must not have one.
         self.check_machine(cx)?;
         if self.applied() > before {
@@ -263,7 +265,7 @@ impl Instance {
         call: impl FnOnce(&mut Host<Caller>, Time, &mut Port<'_, '_, '_>) -> Result<T, End>,
     ) -> Result<T, Stop> {
         let now = cx.now();
-        let mut port = Port { cx, outputs: &mut self.outputs, is_request: false, verdict: Ok(()) };
+        let mut port = Port { cx, outputs: &mut self.outputs, is_working: false, verdict: Ok(()) };
         let result = call(&mut self.host, now, &mut port);
         port.verdict?;
         if result.is_ok() {
@@ -352,7 +354,7 @@ impl Instance {
         let Self { mut host, mut outputs, guard, .. } = self;
         let now = cx.now();
         outputs.requests.is_stopping = true;
-        let mut port = Port { cx, outputs: &mut outputs, is_request: false, verdict: Ok(()) };
+        let mut port = Port { cx, outputs: &mut outputs, is_working: false, verdict: Ok(()) };
         host.stop(now, &mut port, end);
         port.verdict?;
         let id = cx.hardware.id;

@@ -70,8 +70,8 @@ impl Outputs {
 pub(super) struct Port<'p, 'a, 'w> {
     pub(super) cx: &'p mut Context<'a, 'w>,
     pub(super) outputs: &'p mut Outputs,
-    /// Whether the call passes a new request.
-    pub(super) is_request: bool,
+    /// Whether the call lets the machine work.
+    pub(super) is_working: bool,
     /// The first violation. Later outputs are dropped.
     pub(super) verdict: Check,
 }
@@ -170,7 +170,7 @@ impl Io for Port<'_, '_, '_> {
     }
 
     fn stepping(&mut self, input: &Input) {
-        let is_repeated_read = matches!(input, Input::Read { .. }) && !self.is_request;
+        let is_repeated_read = matches!(input, Input::Read { .. }) && self.is_working;
         self.cx.world.coverage.record_if(is_repeated_read, Sometimes::LeaseOver);
         self.outputs.monitor.input(self.cx, input);
     }

@@ -67,7 +67,14 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         cx.group.results.reopened(&cx.group.history, reached);
     }
     let metadata = GroupMetadata::new(store.as_ref(), group);
-    let guard = Guard::open(metadata.clone(), Arc::new(Health::new(id, group)), reached, stored, 0);
+    let guard = Guard::open(
+        metadata.clone(),
+        Arc::new(Health::new(id, group)),
+        reached,
+        stored,
+        0,
+        machine.packing(),
+    );
     let guard =
         Arc::new(guard.map_err(|error| Violation::new("host", format!("{id} cannot start: {error}")))?);
     let (machine, probe) = Probed::new(cx.world, id, machine, cx.hardware.defects[cx.group.index].clone());
