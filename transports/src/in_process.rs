@@ -18,7 +18,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
-    ops::Range,
+    ops::{
+        Bound::{Excluded, Unbounded},
+        Range,
+    },
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -187,7 +190,7 @@ struct Link {
 
 #[derive(Debug, Default)]
 struct LaneQueue {
-    frames: VecDeque<(Instant, Frames)>,
+    frames: VecDeque<(Option<Instant>, Frames)>,
     bytes: usize,
 }
 
@@ -255,7 +258,9 @@ impl State {
         let copies = if lost { 0 } else { 1 + usize::from(self.random.f64() < self.faults.duplicate_rate) };
         for _ in 0..copies {
             let spread = self.faults.delay.end.saturating_sub(self.faults.delay.start);
-            let arrives = Instant::now() + self.faults.delay.start + spread.mul_f64(self.random.f64());
+            let share = self.random.f64();
+            let arrives = (self.faults.delay != Faults::default().delay)
+                .then(|| Instant::now() + self.faults.delay.start + spread.mul_f64(share));
             let arrives = queue.frames.back().map_or(arrives, |(before, _)| arrives.max(*before));
             queue.frames.push_back((arrives, frame.clone()));
             queue.bytes += frame.len();
@@ -270,36 +275,30 @@ impl State {
         if let Some(event) = running.events.pop_front() {
             return Ok((running.inbox.clone(), event));
         }
-        let inbox = running.inbox.clone();
-        let now = Instant::now();
         let mut next: Option<Instant> = None;
+        let mut ready: Option<(usize, NodeId)> = None;
         // Round robin: start after the peer that was served last.
-        let mut senders: Vec<NodeId> = self.nodes.keys().copied().collect();
-        let served = senders.partition_point(|sender| sender.0 <= *last_served);
-        senders.rotate_left(served);
-        for lane in Lane::ALL {
-            for &from in &senders {
-                let Some(link) = self.links.get_mut(&(from, node)) else {
-                    continue;
-                };
-                let queue = &mut link.lanes[lane as usize];
+        let served = NodeId(*last_served);
+        let senders = self.nodes.range((Excluded(served), Unbounded)).chain(self.nodes.range(..=served));
+        for (&from, link) in senders.filter_map(|(from, _)| Some((from, self.links.get(&(*from, node))?))) {
+            for (lane, queue) in link.lanes.iter().enumerate() {
                 match queue.frames.front() {
-                    Some((arrives, _)) if *arrives > now => {
-                        next = Some(next.map_or(*arrives, |other| other.min(*arrives)));
+                    Some(&(Some(arrives), _)) if arrives > Instant::now() => {
+                        next = Some(next.map_or(arrives, |other| other.min(arrives)));
                     }
-                    Some(_) => {
-                        let (_, frame) = queue.frames.pop_front().expect("the queue has a front");
-                        queue.bytes -= frame.len();
-                        *last_served = from.0;
-                        let bytes = frame.len() as u64;
-                        self.count(node, from, |counters| counters.received_bytes += bytes);
-                        return Ok((inbox, Incoming::Frames(frame)));
-                    }
-                    None => {}
+                    Some(_) if ready.is_none_or(|(first, _)| lane < first) => ready = Some((lane, from)),
+                    _ => {}
                 }
             }
         }
-        Err(next)
+        let (lane, from) = ready.ok_or(next)?;
+        let queue = &mut self.links.get_mut(&(from, node)).ok_or(next)?.lanes[lane];
+        let (_, frame) = queue.frames.pop_front().ok_or(next)?;
+        queue.bytes -= frame.len();
+        *last_served = from.0;
+        let running = self.nodes.get_mut(&node).ok_or(None)?;
+        running.counters.entry(from).or_default().received_bytes += frame.len() as u64;
+        Ok((running.inbox.clone(), Incoming::Frames(frame)))
     }
 }
 

@@ -1,7 +1,7 @@
 //! A client's connection to one node, shared by all requests.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::BTreeMap,
     convert::Infallible,
     io,
     sync::{
@@ -17,17 +17,20 @@ use serde_bytes::ByteBuf;
 use tokio::{
     io::AsyncWriteExt,
     net::TcpStream,
+    runtime,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
-    time::timeout,
+    task::yield_now,
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
     ClientConfig,
     framing::{self, Reader, Writer, framed},
     protocol::{
-        COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, MAX_WATCH_BYTES, Operation, Packed,
-        Request, Response, VERSION, VERSION_WITH_PROOF, View, Welcome,
+        COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, MAX_PACKED_READ_BYTES,
+        MAX_WATCH_BYTES, Operation, Packed, Request, Response, VERSION, VERSION_WITH_PROOF, View, Welcome,
     },
+    queries::{Answer, Batch, Batches, Callers},
     watches::Waiting,
 };
 use crate::{
@@ -42,6 +45,10 @@ use crate::{
 const STALL_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(6);
 /// How many requests may be queued for the connection's task. Further callers wait for space.
 const QUEUE_LENGTH: usize = 256;
+
+/// A batch of queries takes at most this fraction of the requests in flight, so that several overlap, and a few slow
+/// queries leave space for it.
+const BATCHES_IN_FLIGHT: usize = 4;
 
 pub(super) type Outcome = Result<Bytes, Failure>;
 
@@ -58,6 +65,10 @@ pub(super) struct Connection {
     pub(super) keeps_order: bool,
     pub(super) takes_watches: bool,
     watches: Arc<Waiting>,
+    queries: Batches,
+    /// That of the connection's task. A caller's runtime may end while others wait for its batch.
+    runtime: runtime::Handle,
+    max_slots: usize,
     next_id: AtomicU64,
     outbox: Outbox,
     /// The session's window bounds them.
@@ -75,9 +86,15 @@ struct Unsent {
     request: Request,
     count: usize,
     responder: oneshot::Sender<Vec<Outcome>>,
+    /// For a batch of queries, whose responder gets no answers.
+    callers: Option<Callers>,
 }
 
 impl Unsent {
+    const fn slots(&self) -> usize {
+        if self.callers.is_some() { self.count } else { self.count.div_ceil(COMMANDS_PER_REQUEST) }
+    }
+
     fn fail(self) {
         let failure = Failure::Unreachable("the connection broke before the request was sent".into());
         let _ = self.responder.send(vec![Err(failure); self.count]);
@@ -94,7 +111,7 @@ struct Outbox {
 
 impl Outbox {
     async fn send(&self, mut unsent: Unsent) {
-        let slots = self.slots.clone().acquire_many_owned(unsent.count.div_ceil(COMMANDS_PER_REQUEST) as u32);
+        let slots = self.slots.clone().acquire_many_owned(unsent.slots() as u32);
         tokio::select! {
             biased;
             Ok(slots) = slots => self.queue.send((unsent, slots)).await.unwrap_or_else(|returned| returned.0.0.fail()),
@@ -117,8 +134,9 @@ struct Pending {
     count: usize,
     outcomes: Vec<Outcome>,
     responder: oneshot::Sender<Vec<Outcome>>,
+    callers: Option<Callers>,
     /// Held until the node responds, even if the caller gives up, so that both sides count the same requests.
-    _slots: OwnedSemaphorePermit,
+    slots: OwnedSemaphorePermit,
 }
 
 impl Connection {
@@ -147,6 +165,8 @@ impl Connection {
         let outbox = Outbox { slots: Arc::new(Semaphore::new(slots)), queue };
         let (proposals, unsent) = mpsc::unbounded_channel();
         tokio::spawn(outbox.clone().send_in_order(unsent));
+        let max_batch_bytes =
+            if welcome.takes_queries { welcome.max_request_bytes.min(MAX_PACKED_READ_BYTES) } else { 0 };
         Ok(Self {
             address,
             node,
@@ -157,6 +177,9 @@ impl Connection {
             keeps_order: welcome.keeps_order,
             takes_watches: welcome.takes_watches,
             watches,
+            queries: Batches::new(slots.div_ceil(BATCHES_IN_FLIGHT), max_batch_bytes),
+            runtime: runtime::Handle::current(),
+            max_slots: slots,
             next_id: AtomicU64::new(0),
             outbox,
             proposals,
@@ -164,8 +187,43 @@ impl Connection {
         })
     }
 
-    /// Sends a read and waits for its response, or for the connection to break.
-    pub(super) async fn execute(&self, operation: Operation, payload: Bytes) -> Outcome {
+    /// Sends a read and waits for its response, or for the connection to break. `None` at the deadline.
+    pub(super) async fn read(
+        self: Arc<Self>,
+        operation: Operation,
+        query: &Bytes,
+        deadline: Instant,
+    ) -> Answer {
+        if !matches!(operation, Operation::LinearizableRead) || !self.queries.takes(query) {
+            // Boxed, to keep the future of a batched query small.
+            return Box::pin(timeout_at(deadline, self.execute(operation, query.clone()))).await.ok();
+        }
+        let (answer, is_new_batch) = self.queries.add(query, deadline);
+        if is_new_batch {
+            self.runtime.spawn(self.clone().send_batch());
+        }
+        answer.await.unwrap_or(Some(Err(Failure::Unknown)))
+    }
+
+    /// Sends the oldest batch of queries, and fails those that the node has not answered when it ends.
+    async fn send_batch(self: Arc<Self>) {
+        // Tokio runs this task right after the first caller. Others may be about to ask, unless it is alone.
+        if self.outbox.slots.available_permits() < self.max_slots {
+            yield_now().await;
+        }
+        let Some((Batch { queries, deadline, .. }, callers)) = self.queries.take() else { return };
+        let (unsent, response) = self.request(callers.count(), |id| Request::Queries { id, queries });
+        let unsent = Unsent { callers: Some(callers.clone()), ..unsent };
+        let ended = timeout_at(deadline, async move {
+            self.outbox.send(unsent).await;
+            // Only the callers keep the connection open.
+            drop(self);
+            response.await.ok().and_then(|mut failures| failures.pop()).unwrap_or(Err(Failure::Unknown))
+        });
+        callers.end(&ended.await.ok());
+    }
+
+    async fn execute(&self, operation: Operation, payload: Bytes) -> Outcome {
         let (unsent, response) = self.single(operation, payload)?;
         self.outbox.send(unsent).await;
         response.await.ok().and_then(|mut outcomes| outcomes.pop()).unwrap_or(Err(Failure::Unknown))
@@ -239,9 +297,9 @@ impl Connection {
     }
 
     fn request(&self, count: usize, request: impl FnOnce(u64) -> Request) -> (Unsent, Responses) {
-        let id = self.next_id.fetch_add(1, Relaxed);
+        let id = self.next_id.fetch_add(count as u64, Relaxed);
         let (responder, response) = oneshot::channel();
-        (Unsent { id, request: request(id), count, responder }, response)
+        (Unsent { id, request: request(id), count, responder, callers: None }, response)
     }
 
     /// Directs new requests to another node. Requests in flight continue.
@@ -343,7 +401,11 @@ impl Task {
                 Response::View(view) => _ = self.view.send_replace(view),
                 Response::Done { id, result, cause } => {
                     let result = result.map_err(|failure| failure.with_cause(cause.as_deref()));
-                    self.answer(id, [result.map(|bytes| bytes.into_vec().into())]);
+                    self.answer([(id, result.map(|bytes| bytes.into_vec().into()))]);
+                }
+                Response::Answers(answers) => {
+                    let answers = answers.unpack_with_ids(usize::MAX).ok_or(io::ErrorKind::InvalidData)?;
+                    self.answer(answers.into_iter().map(|(id, answer)| (id, Ok(answer))));
                 }
                 Response::Watched { id, result, cause } => {
                     self.watches.answer(id, result.map_err(|failure| failure.with_cause(cause.as_deref())));
@@ -352,22 +414,32 @@ impl Task {
                     let expected = locked(&self.in_flight)
                         .get(&id)
                         .map_or(0, |pending| pending.count - pending.outcomes.len());
-                    self.answer(
-                        id,
-                        replies.unpack(expected).ok_or(io::ErrorKind::InvalidData)?.into_iter().map(Ok),
-                    );
+                    let replies = replies.unpack(expected).ok_or(io::ErrorKind::InvalidData)?;
+                    self.answer(replies.into_iter().map(|reply| (id, Ok(reply))));
                 }
             }
         }
     }
 
-    fn answer(&self, id: u64, outcomes: impl IntoIterator<Item = Outcome>) {
-        if let Entry::Occupied(mut pending) = locked(&self.in_flight).entry(id) {
-            pending.get_mut().outcomes.extend(outcomes);
-            if pending.get().outcomes.len() >= pending.get().count {
-                let Pending { outcomes, responder, .. } = pending.remove();
-                let _ = responder.send(outcomes);
-            }
+    /// Takes outcomes of one request, each with the id of that request or of its query.
+    fn answer(&self, outcomes: impl IntoIterator<Item = (u64, Outcome), IntoIter: ExactSizeIterator>) {
+        let mut outcomes = outcomes.into_iter().peekable();
+        let Some(&(first, _)) = outcomes.peek() else { return };
+        let mut in_flight = locked(&self.in_flight);
+        let request = in_flight.range_mut(..=first).next_back();
+        let Some((&id, pending)) = request.filter(|(id, pending)| first - **id < pending.count as u64) else {
+            return;
+        };
+        let has_ended = if let Some(callers) = &pending.callers {
+            drop(pending.slots.split(outcomes.len()));
+            outcomes.for_each(|(query, outcome)| callers.answer(query.wrapping_sub(id) as usize, outcome));
+            pending.slots.num_permits() == 0
+        } else {
+            pending.outcomes.extend(outcomes.map(|(_, outcome)| outcome));
+            pending.outcomes.len() >= pending.count
+        };
+        if has_ended && let Some(Pending { outcomes, responder, .. }) = in_flight.remove(&id) {
+            let _ = responder.send(outcomes);
         }
     }
 
@@ -392,9 +464,8 @@ impl Task {
             };
             match next {
                 Ok(Some((unsent, _))) if unsent.responder.is_closed() => {}
-                Ok(Some((Unsent { id, request, count, responder }, slots))) => {
-                    let pending =
-                        Pending { count, outcomes: Vec::with_capacity(count), responder, _slots: slots };
+                Ok(Some((Unsent { id, request, count, responder, callers }, slots))) => {
+                    let pending = Pending { count, outcomes: Vec::new(), responder, callers, slots };
                     locked(&self.in_flight).insert(id, pending);
                     writer.queue(&request).await?;
                 }

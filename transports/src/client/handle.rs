@@ -4,11 +4,12 @@ use std::{fmt, future::ready, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use paxos::{
     NodeId, ProposeError, Read, ReadError, Reason,
     internal::{
         Batcher, Link, Outcomes,
-        service::{LeaderHistory, poll},
+        service::{LeaderHistory, batched_handle, poll},
     },
     service::{self, Cursor, Endpoint, Handle, UnavailableCause},
     sessions::{Command, SessionError},
@@ -17,7 +18,7 @@ use paxos::{
 };
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
@@ -31,6 +32,8 @@ use super::{
 /// the grace period of the `Batcher`, which would otherwise cancel the proposal before this client
 /// abandons a silent node.
 const RESPONSE_GRACE: Duration = Duration::from_millis(50);
+/// `Instant` may overflow beyond this.
+const MAX_DEADLINE: Duration = Duration::from_hours(24 * 366);
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Why [`Client::connect`] failed. The message gives the last error for each address.
@@ -48,7 +51,9 @@ impl std::error::Error for ConnectError {}
 /// Connects to a service that its nodes offer with [`Server::serve_replica`](super::Server::serve_replica). See
 /// [`Client::connect`].
 pub async fn connect<S: Service>(config: ClientConfig) -> Result<Handle<S>, ConnectError> {
-    Client::connect(config).await.map(Handle::new)
+    let client = Client::connect(config).await?;
+    let Client { batcher, leaders, .. } = client.clone();
+    Ok(batched_handle(client, batcher, leaders))
 }
 
 /// A client of one group, for commands and queries as bytes. See the [module documentation](super).
@@ -117,24 +122,24 @@ impl Client {
     }
 
     async fn ask(&self, read: Read, query: &Bytes) -> Result<Bytes, ReadFailure> {
-        self.read(|connection| async move { connection.execute(read.into(), query.clone()).await }).await
+        self.read(|connection, deadline| connection.read(read.into(), query, deadline)).await
     }
 
-    /// Retries a read on other nodes until the deadline.
-    async fn read<T, F>(&self, attempt: impl Fn(Arc<Connection>) -> F) -> Result<T, ReadFailure>
+    /// Retries a read on other nodes until the deadline, at which `attempt` must return `None`.
+    async fn read<T, F>(&self, attempt: impl Fn(Arc<Connection>, Instant) -> F) -> Result<T, ReadFailure>
     where
-        F: Future<Output = Result<T, Failure>>,
+        F: Future<Output = Option<Result<T, Failure>>>,
     {
-        let start = Instant::now();
-        let remaining = || self.deadline.saturating_sub(start.elapsed());
+        let deadline = Instant::now() + self.deadline.min(MAX_DEADLINE);
+        let remaining = || deadline - Instant::now();
         let mut earlier = None;
         loop {
             let connection = self.remote.connection(remaining()).await.map_err(ReadError::Unreachable)?;
             // A query may be slow, so it has no timeout per attempt. Heartbeats detect a dead node.
-            let failure = match timeout(remaining(), attempt(connection.clone())).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(failure)) => failure,
-                Err(_) => {
+            let failure = match attempt(connection.clone(), deadline).await {
+                Some(Ok(answer)) => return Ok(answer),
+                Some(Err(failure)) => failure,
+                None => {
                     let error = earlier.unwrap_or(ReadError::Expired);
                     abandon(&connection, error.clone().into());
                     return Err(ReadFailure::Late(error));
@@ -208,7 +213,9 @@ impl Endpoint for Client {
             self.remote.while_routed(attempt).await?
         } else {
             let began = self.leaders.now();
-            self.read(attempt).await.map_err(|failure| self.explain(began, failure))?
+            self.read(|connection, deadline| timeout_at(deadline, attempt(connection)).map(Result::ok))
+                .await
+                .map_err(|failure| self.explain(began, failure))?
         };
         match answer {
             Some(answer) => Ok(answer?),
@@ -262,9 +269,13 @@ impl Remote {
 
     /// Waits up to `limit` for a usable connection.
     async fn connection(&self, limit: Duration) -> Result<Arc<Connection>, Reason> {
-        let mut route = self.0.clone();
-        let _ = timeout(limit, route.wait_for(|route| route.usable().is_some())).await;
-        route.borrow().connection.clone()
+        if self.0.borrow().usable().is_none() {
+            let mut route = self.0.clone();
+            // Boxed, because every request has this future.
+            let usable = Box::pin(timeout(limit, route.wait_for(|route| route.usable().is_some())));
+            let _ = usable.await;
+        }
+        self.0.borrow().connection.clone()
     }
 }
 

@@ -56,6 +56,7 @@ mod connection;
 mod framing;
 mod handle;
 mod protocol;
+mod queries;
 mod routing;
 mod server;
 mod watches;

@@ -58,6 +58,9 @@ pub(super) struct Welcome {
     pub(super) takes_watches: bool,
     /// See `Link::keeps_order`. True for a `Replica`.
     pub(super) keeps_order: bool,
+    /// Whether the node accepts [`Request::Queries`]. Release 0.3.0 does not.
+    #[serde(default)]
+    pub(super) takes_queries: bool,
 }
 
 /// Bounds the memory of the watches that wait at a node.
@@ -65,6 +68,9 @@ pub(super) const MAX_WATCH_BYTES: usize = 16 << 10;
 
 /// This many commands of a batch count as one request in flight.
 pub(super) const COMMANDS_PER_REQUEST: usize = 16;
+
+/// Larger queries or answers gain nothing from sharing a message, and would delay the others in it.
+pub(super) const MAX_PACKED_READ_BYTES: usize = 32 << 10;
 
 /// What `node` knows about the group. Sent whenever it changes, and as the node's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +101,12 @@ pub(super) enum Request {
         id: u64,
         timeout: Duration,
         commands: Packed,
+    },
+    /// Linearizable queries with consecutive ids, each in flight by itself. One is answered with a `Done`, or together
+    /// with others of this request in an `Answers`.
+    Queries {
+        id: u64,
+        queries: Packed,
     },
     /// It may wait indefinitely, so it does not count as in flight.
     Watch {
@@ -141,6 +153,8 @@ pub(super) enum Response {
         id: u64,
         replies: Packed,
     },
+    /// Each answer follows the id of its query.
+    Answers(Packed),
     Watched {
         id: u64,
         result: Result<(ByteBuf, Cursor), Failure>,
@@ -158,6 +172,24 @@ impl Response {
     pub(super) fn watched(id: u64, result: Result<(ByteBuf, Cursor), Failure>) -> Self {
         let cause = result.as_ref().err().and_then(Failure::cause);
         Self::Watched { id, result: result.map_err(Failure::into_wire), cause }
+    }
+
+    /// The responses to those [`Request::Queries`] that have ended together.
+    pub(super) fn answers(outcomes: Vec<(u64, Result<Bytes, Failure>)>, max_bytes: usize) -> Vec<Self> {
+        let mut responses = Vec::new();
+        let mut answers = Packed::default();
+        for (id, outcome) in outcomes {
+            match outcome {
+                Ok(answer) if answers.bytes() + answer.len() <= max_bytes.min(MAX_PACKED_READ_BYTES) => {
+                    answers.push_with_id(id, &answer);
+                }
+                outcome => responses.push(Self::done(id, outcome.map(ByteBuf::from))),
+            }
+        }
+        if answers.bytes() > 0 {
+            responses.insert(0, Self::Answers(answers));
+        }
+        responses
     }
 
     /// The responses to a request, each with at most `max_bytes` of replies. A single outcome is always a `Done`.
@@ -189,9 +221,23 @@ impl Response {
 pub(super) struct Packed(ByteBuf);
 
 impl Packed {
+    pub(super) const LENGTH_BYTES: usize = size_of::<u32>();
+
     pub(super) fn push(&mut self, element: &[u8]) {
         self.0.extend_from_slice(&(element.len() as u32).to_le_bytes());
         self.0.extend_from_slice(element);
+    }
+
+    /// Adds one element that begins with the id, as a little-endian `u64`.
+    fn push_with_id(&mut self, id: u64, rest: &[u8]) {
+        self.0.extend_from_slice(&((size_of::<u64>() + rest.len()) as u32).to_le_bytes());
+        self.0.extend_from_slice(&id.to_le_bytes());
+        self.0.extend_from_slice(rest);
+    }
+
+    /// Like [`unpack`](Self::unpack), for the elements of [`push_with_id`](Self::push_with_id).
+    pub(super) fn unpack_with_ids(self, max: usize) -> Option<Vec<(u64, Bytes)>> {
+        self.unpack(max)?.into_iter().map(|mut rest| Some((rest.try_get_u64_le().ok()?, rest))).collect()
     }
 
     pub(super) fn bytes(&self) -> usize {

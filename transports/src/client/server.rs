@@ -10,8 +10,9 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt,
+    FutureExt, StreamExt as _,
     future::{BoxFuture, Either, OptionFuture, join_all},
+    stream::FuturesUnordered,
 };
 use paxos::{
     ClusterId, Group, GroupId, NodeId, ProposeError, Read,
@@ -230,6 +231,10 @@ impl Server {
     }
 }
 
+fn malformed_batch() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "malformed batch")
+}
+
 enum Admission {
     Served(Service, OwnedSemaphorePermit),
     Redirected(View),
@@ -300,6 +305,7 @@ impl Accepted {
                 view,
                 cluster,
                 takes_batches: true,
+                takes_queries: true,
                 takes_watches: is_service,
                 // A shorter limit could cut off the reply to a cancellation.
                 keeps_order: is_service && max_response_bytes >= 256,
@@ -396,13 +402,21 @@ impl Service {
                 Request::Execute { id, operation, payload } => {
                     (id, operation, vec![payload.into_vec().into()])
                 }
+                Request::Queries { id, queries } => {
+                    let queries = Some(queries).filter(|queries| queries.bytes() <= max_request_bytes);
+                    let queries = queries.and_then(|it| it.unpack(max_requests_in_flight));
+                    let queries = queries.ok_or_else(malformed_batch)?;
+                    slot.merge(acquire(queries.len() as u32 - 1).await?);
+                    while running.try_join_next().is_some() {}
+                    running.spawn(self.answer_all(id, queries, slot, responses.clone(), max_response_bytes));
+                    continue;
+                }
                 Request::ProposeAll { id, timeout, commands } => {
                     let commands = Some(commands).filter(|commands| commands.bytes() <= max_request_bytes);
                     let commands = commands.and_then(|it| {
                         it.unpack(max_requests_in_flight.saturating_mul(COMMANDS_PER_REQUEST))
                     });
-                    let commands = commands
-                        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "malformed batch"))?;
+                    let commands = commands.ok_or_else(malformed_batch)?;
                     slot.merge(acquire(commands.len().div_ceil(COMMANDS_PER_REQUEST) as u32 - 1).await?);
                     (id, Operation::Propose { timeout }, commands)
                 }
@@ -464,15 +478,47 @@ impl Service {
             Operation::LeaseRead => Read::Lease,
             Operation::StaleRead { at_least } => Read::Stale { at_least },
         };
-        let payload = payloads.pop().unwrap_or_default();
+        Either::Right(self.ask(read, payloads.pop().unwrap_or_default(), max).map(|answer| vec![answer]))
+    }
+
+    fn ask(
+        &self,
+        read: Read,
+        query: Bytes,
+        max: usize,
+    ) -> impl Future<Output = Result<Bytes, Failure>> + use<> {
         let answer = match &self.query {
-            Some(query) => Either::Left(query(read, payload)),
-            None => Either::Right(self.group.query(read, payload)),
+            Some(ask) => Either::Left(ask(read, query)),
+            None => Either::Right(self.group.query(read, query)),
         };
-        Either::Right(answer.map(move |answer| match answer {
-            Ok(answer) if answer.len() > max => vec![Err(Failure::TooLarge { bytes: answer.len(), max })],
-            answer => vec![answer.map_err(Failure::from)],
-        }))
+        answer.map(move |answer| match answer {
+            Ok(answer) if answer.len() > max => Err(Failure::TooLarge { bytes: answer.len(), max }),
+            answer => answer.map_err(Failure::from),
+        })
+    }
+
+    /// Submits linearizable queries, which hold one of the `slots` each. No answer waits for another.
+    fn answer_all(
+        &self,
+        first_id: u64,
+        queries: Vec<Bytes>,
+        mut slots: OwnedSemaphorePermit,
+        responses: mpsc::UnboundedSender<Responses>,
+        max: usize,
+    ) -> impl Future<Output = ()> + use<> {
+        let count = queries.len();
+        let ask = |(query, index)| {
+            self.ask(Read::Linearizable, query, max).map(move |answer| (first_id.wrapping_add(index), answer))
+        };
+        let mut ended =
+            queries.into_iter().zip(0..).map(ask).collect::<FuturesUnordered<_>>().ready_chunks(count);
+        async move {
+            while let Some(outcomes) = ended.next().await
+                && let Some(slots) = slots.split(outcomes.len())
+            {
+                let _ = responses.send((Response::answers(outcomes, max), slots));
+            }
+        }
     }
 
     fn is_member(&self) -> bool {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    task::JoinSet,
+    task::{JoinError, JoinSet},
     time::{sleep, timeout},
 };
 
@@ -271,6 +271,36 @@ async fn oversized_requests_and_responses_fail_alone_and_excess_requests_wait() 
     }
     calls.join_all().await;
     assert_eq!(count(&client).await, 102);
+}
+
+#[tokio::test]
+async fn each_query_of_a_batch_has_its_own_answer_or_error() {
+    for max_requests_in_flight in [1, 7, 256] {
+        let mut config = ServerConfig::default();
+        config.max_response_bytes = 100_000;
+        config.max_requests_in_flight = max_requests_in_flight;
+        let replica = Replica::alone(Security::default(), config).await;
+        let client = connect(&replica.address).await;
+        let mut queries = JoinSet::new();
+        for index in 0..600 {
+            let client = client.clone();
+            let padding = [index, index, 20_000 + index, 50_000, 100_001][index % 5];
+            let asked = queries.spawn(async move {
+                match query(&client, padding).await {
+                    Ok((_, answer)) => assert_eq!(answer.len(), padding),
+                    Err(error) => assert!(matches!(error, ReadError::TooLarge { .. }) && padding > 100_000),
+                }
+            });
+            if index % 7 == 0 {
+                tokio::task::yield_now().await;
+                asked.abort();
+            }
+        }
+        while let Some(ended) = queries.join_next().await {
+            assert!(ended.as_ref().err().is_none_or(JoinError::is_cancelled), "{ended:?}");
+        }
+        assert_eq!(call(&client, 0).await.unwrap().0, 1);
+    }
 }
 
 #[tokio::test]

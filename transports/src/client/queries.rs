@@ -1,0 +1,96 @@
+//! A connection's linearizable queries. Those that arrive together share a message and a deadline, but each is
+//! answered as soon as its answer arrives.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::{sync::oneshot, time::Instant};
+
+use super::protocol::{Failure, Packed};
+use crate::lock::locked;
+
+/// A batch has the deadline of its first query, which costs the others at most this much of their time.
+const MAX_DEADLINE_SPREAD: Duration = Duration::from_millis(10);
+
+/// `None` if the deadline has passed.
+pub(super) type Answer = Option<Result<Bytes, Failure>>;
+
+/// The batches that have not been sent.
+#[derive(Debug)]
+pub(super) struct Batches {
+    unsent: Mutex<VecDeque<Batch>>,
+    max_queries: usize,
+    max_bytes: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) queries: Packed,
+    pub(super) deadline: Instant,
+    callers: Vec<Option<oneshot::Sender<Answer>>>,
+}
+
+/// The callers of a batch that has been sent. Each is answered once.
+#[derive(Clone, Debug)]
+pub(super) struct Callers(Arc<Mutex<Vec<Option<oneshot::Sender<Answer>>>>>);
+
+impl Batches {
+    pub(super) const fn new(max_queries: usize, max_bytes: usize) -> Self {
+        Self { unsent: Mutex::new(VecDeque::new()), max_queries, max_bytes }
+    }
+
+    pub(super) const fn takes(&self, query: &[u8]) -> bool {
+        Packed::LENGTH_BYTES + query.len() <= self.max_bytes
+    }
+
+    /// Also returns whether the query begins a new batch, for which [`take`](Self::take) must be called once.
+    pub(super) fn add(&self, query: &[u8], deadline: Instant) -> (oneshot::Receiver<Answer>, bool) {
+        let (caller, answer) = oneshot::channel();
+        let mut unsent = locked(&self.unsent);
+        let has_space = |batch: &Batch| {
+            batch.callers.len() < self.max_queries
+                && batch.queries.bytes() + Packed::LENGTH_BYTES + query.len() <= self.max_bytes
+                && deadline.max(batch.deadline) - deadline.min(batch.deadline) <= MAX_DEADLINE_SPREAD
+        };
+        let is_new = !unsent.back().is_some_and(has_space);
+        if is_new {
+            unsent.push_back(Batch { queries: Packed::default(), deadline, callers: Vec::new() });
+        }
+        if let Some(batch) = unsent.back_mut() {
+            batch.queries.push(query);
+            batch.callers.push(Some(caller));
+        }
+        (answer, is_new)
+    }
+
+    /// Takes the oldest batch, with its callers.
+    pub(super) fn take(&self) -> Option<(Batch, Callers)> {
+        let mut batch = locked(&self.unsent).pop_front()?;
+        let callers = Callers(Arc::new(Mutex::new(std::mem::take(&mut batch.callers))));
+        Some((batch, callers))
+    }
+}
+
+impl Callers {
+    pub(super) fn count(&self) -> usize {
+        locked(&self.0).len()
+    }
+
+    pub(super) fn answer(&self, index: usize, answer: Result<Bytes, Failure>) {
+        if let Some(caller) = locked(&self.0).get_mut(index).and_then(Option::take) {
+            let _ = caller.send(Some(answer));
+        }
+    }
+
+    /// Answers all that have had no answer.
+    pub(super) fn end(&self, answer: &Answer) {
+        locked(&self.0)
+            .iter_mut()
+            .filter_map(Option::take)
+            .for_each(|caller| _ = caller.send(answer.clone()));
+    }
+}
