@@ -129,11 +129,10 @@ impl Group {
         let deadline = timeout.map(|timeout| since.plus(timeout));
         let (admitted, refusal) = self.0.admissions.commands.admit(slice::from_ref(&command), timeout);
         match refusal {
-            Some(refusal) => reply.send(|_| {
-                Err(self
-                    .0
-                    .refused(refusal, self.0.admissions.commands.weigh(slice::from_ref(&command)).count))
-            }),
+            Some(refusal) => {
+                let refused = self.0.admissions.commands.weigh(slice::from_ref(&command)).count;
+                reply.send(|_| Err(self.0.refused(refusal, refused)));
+            }
             None => {
                 self.0.submit(UserRequest::Propose {
                     commands: Commands::One(command),

@@ -228,7 +228,8 @@ impl Shared {
     }
 
     pub(super) fn announce_requests(self: &Arc<Self>) {
-        if self.mailbox.requests.send(self.clone()).is_err() {
+        // A worker that closes the channel during the send may never receive the group.
+        if self.mailbox.requests.send(self.clone()).is_err() || self.mailbox.requests.is_closed() {
             self.refuse_queued();
         }
     }
