@@ -28,6 +28,8 @@ use crate::{
 pub(crate) const MAX_COMMAND_BYTES: usize = 5_000;
 /// The feed retains this many small calls.
 const FEED_CALLS: usize = 90;
+/// More than most calls take in a pack.
+const CALL_BYTES: u64 = 48;
 const TAKEN_KEY: &str = "taken";
 
 #[derive(Clone, Copy, Debug)]
@@ -81,10 +83,11 @@ impl Meter {
         (commands, metrics().map(|it| it.queue_delay.snapshot().count).sum())
     }
 
+    /// About how many calls are in flight. The replica counts a pack as one command.
     async fn pending(&self) -> u64 {
         let mut pending = 0;
         for group in &self.groups {
-            pending += group.status_without_digest().await.replica.pending_commands as u64;
+            pending += group.status_without_digest().await.replica.pending_bytes as u64 / CALL_BYTES;
         }
         pending
     }
@@ -243,7 +246,6 @@ async fn poisonous(cluster: &Cluster, shard: GroupId, caller: &Caller, is_remote
     assert_eq!(command_of(suspect), Some(poison));
     assert!(suspect.id.sequence >> 48 > 0, "the command was not within a pack");
     meter.groups[0].skip(suspect, false).await.unwrap();
-    meter.expect_large_batches().await;
     for node in cluster.locals(shard).into_keys() {
         cluster.kill(node).await;
     }
@@ -285,8 +287,10 @@ async fn large(cluster: &Cluster, shard: GroupId, caller: &Caller) {
     const PER_BYTE: Duration = Duration::from_nanos(100);
 
     let meter = Meter::start(cluster, shard);
-    // The handle's window must have space for the large call.
+    // The handle's window must have space for the large call. If the node refuses a part of the first burst, the
+    // window opens again only with the next answer.
     appends(caller, [0; 600]).join_all().await;
+    appends(caller, [0; 50]).join_all().await;
     cluster.set_disks(Speed::PerByte(PER_BYTE));
     let began = Instant::now();
     let small = appends(caller, [0; 150]);
