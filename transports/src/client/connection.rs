@@ -30,7 +30,7 @@ use super::{
         COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, MAX_PACKED_READ_BYTES,
         MAX_WATCH_BYTES, Operation, Packed, Request, Response, VERSION, VERSION_WITH_PROOF, View, Welcome,
     },
-    queries::{Answer, Batch, Batches, Callers},
+    queries::{Answer, Batch, Batches, Callers, OpenBatch},
     watches::Waiting,
 };
 use crate::{
@@ -46,8 +46,8 @@ const STALL_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(6);
 /// How many requests may be queued for the connection's task. Further callers wait for space.
 const QUEUE_LENGTH: usize = 256;
 
-/// A batch of queries takes at most this fraction of the requests in flight, so that several overlap, and a few slow
-/// queries leave space for it.
+/// This many full batches of queries fit into the node's limit on requests in flight. Batches therefore
+/// overlap, and a few slow queries do not block the next one.
 const BATCHES_IN_FLIGHT: usize = 4;
 
 pub(super) type Outcome = Result<Bytes, Failure>;
@@ -66,7 +66,7 @@ pub(super) struct Connection {
     pub(super) takes_watches: bool,
     watches: Arc<Waiting>,
     queries: Batches,
-    /// That of the connection's task. A caller's runtime may end while others wait for its batch.
+    /// The runtime of the connection's task. A caller's own runtime may end while others wait for its batch.
     runtime: runtime::Handle,
     max_slots: usize,
     next_id: AtomicU64,
@@ -198,20 +198,20 @@ impl Connection {
             // Boxed, to keep the future of a batched query small.
             return Box::pin(timeout_at(deadline, self.execute(operation, query.clone()))).await.ok();
         }
-        let (answer, is_new_batch) = self.queries.add(query, deadline);
-        if is_new_batch {
-            self.runtime.spawn(self.clone().send_batch());
+        let (answer, new_batch) = self.queries.add(query, deadline);
+        if let Some(batch) = new_batch {
+            self.runtime.spawn(self.clone().send_batch(batch));
         }
         answer.await.unwrap_or(Some(Err(Failure::Unknown)))
     }
 
-    /// Sends the oldest batch of queries, and fails those that the node has not answered when it ends.
-    async fn send_batch(self: Arc<Self>) {
+    /// Sends a batch of queries. At its deadline, or if the connection breaks, fails those that have no answer.
+    async fn send_batch(self: Arc<Self>, batch: OpenBatch) {
         // Tokio runs this task right after the first caller. Others may be about to ask, unless it is alone.
         if self.outbox.slots.available_permits() < self.max_slots {
             yield_now().await;
         }
-        let Some((Batch { queries, deadline, .. }, callers)) = self.queries.take() else { return };
+        let Some((Batch { queries, deadline, .. }, callers)) = batch.close() else { return };
         let (unsent, response) = self.request(callers.count(), |id| Request::Queries { id, queries });
         let unsent = Unsent { callers: Some(callers.clone()), ..unsent };
         let ended = timeout_at(deadline, async move {

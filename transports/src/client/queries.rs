@@ -2,8 +2,7 @@
 //! answered as soon as its answer arrives.
 
 use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -19,10 +18,10 @@ const MAX_DEADLINE_SPREAD: Duration = Duration::from_millis(10);
 /// `None` if the deadline has passed.
 pub(super) type Answer = Option<Result<Bytes, Failure>>;
 
-/// The batches that have not been sent.
+/// Collects queries into batches.
 #[derive(Debug)]
 pub(super) struct Batches {
-    unsent: Mutex<VecDeque<Batch>>,
+    newest: Mutex<Weak<Mutex<Option<Batch>>>>,
     max_queries: usize,
     max_bytes: usize,
 }
@@ -34,42 +33,51 @@ pub(super) struct Batch {
     callers: Vec<Option<oneshot::Sender<Answer>>>,
 }
 
+/// A batch that further queries may join until it is closed. Dropping it fails its queries.
+pub(super) struct OpenBatch(Arc<Mutex<Option<Batch>>>);
+
 /// The callers of a batch that has been sent. Each is answered once.
 #[derive(Clone, Debug)]
 pub(super) struct Callers(Arc<Mutex<Vec<Option<oneshot::Sender<Answer>>>>>);
 
 impl Batches {
     pub(super) const fn new(max_queries: usize, max_bytes: usize) -> Self {
-        Self { unsent: Mutex::new(VecDeque::new()), max_queries, max_bytes }
+        Self { newest: Mutex::new(Weak::new()), max_queries, max_bytes }
     }
 
     pub(super) const fn takes(&self, query: &[u8]) -> bool {
         Packed::LENGTH_BYTES + query.len() <= self.max_bytes
     }
 
-    /// Also returns whether the query begins a new batch, for which [`take`](Self::take) must be called once.
-    pub(super) fn add(&self, query: &[u8], deadline: Instant) -> (oneshot::Receiver<Answer>, bool) {
+    /// Also returns the batch if the query begins a new one, which the caller must then send.
+    pub(super) fn add(
+        &self,
+        query: &[u8],
+        deadline: Instant,
+    ) -> (oneshot::Receiver<Answer>, Option<OpenBatch>) {
         let (caller, answer) = oneshot::channel();
-        let mut unsent = locked(&self.unsent);
-        let has_space = |batch: &Batch| {
-            batch.callers.len() < self.max_queries
-                && batch.queries.bytes() + Packed::LENGTH_BYTES + query.len() <= self.max_bytes
-                && deadline.max(batch.deadline) - deadline.min(batch.deadline) <= MAX_DEADLINE_SPREAD
-        };
-        let is_new = !unsent.back().is_some_and(has_space);
-        if is_new {
-            unsent.push_back(Batch { queries: Packed::default(), deadline, callers: Vec::new() });
-        }
-        if let Some(batch) = unsent.back_mut() {
+        let mut newest = locked(&self.newest);
+        if let Some(open) = newest.upgrade()
+            && let Some(batch) = locked(&open).as_mut()
+            && batch.callers.len() < self.max_queries
+            && batch.queries.bytes() + Packed::LENGTH_BYTES + query.len() <= self.max_bytes
+            && deadline.max(batch.deadline) - deadline.min(batch.deadline) <= MAX_DEADLINE_SPREAD
+        {
             batch.queries.push(query);
             batch.callers.push(Some(caller));
+            return (answer, None);
         }
-        (answer, is_new)
+        let mut queries = Packed::default();
+        queries.push(query);
+        let open = Arc::new(Mutex::new(Some(Batch { queries, deadline, callers: vec![Some(caller)] })));
+        *newest = Arc::downgrade(&open);
+        (answer, Some(OpenBatch(open)))
     }
+}
 
-    /// Takes the oldest batch, with its callers.
-    pub(super) fn take(&self) -> Option<(Batch, Callers)> {
-        let mut batch = locked(&self.unsent).pop_front()?;
+impl OpenBatch {
+    pub(super) fn close(self) -> Option<(Batch, Callers)> {
+        let mut batch = locked(&self.0).take()?;
         let callers = Callers(Arc::new(Mutex::new(std::mem::take(&mut batch.callers))));
         Some((batch, callers))
     }

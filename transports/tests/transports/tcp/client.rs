@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
+    runtime::Builder,
     task::{JoinError, JoinSet},
     time::{sleep, timeout},
 };
@@ -303,11 +304,26 @@ async fn each_query_of_a_batch_has_its_own_answer_or_error() {
     }
 }
 
+#[test]
+fn a_query_fails_once_the_runtime_of_its_client_has_ended() {
+    let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
+    let client = runtime().block_on(async {
+        let replica = Replica::alone(Security::default(), ServerConfig::default()).await;
+        connect(&replica.address).await
+    });
+    runtime().block_on(async {
+        tokio::time::pause();
+        timeout(2 * TIMEOUT, query(&client, 0)).await.unwrap().unwrap_err();
+    });
+}
+
 #[tokio::test]
 async fn a_client_connection_that_carries_anything_but_requests_is_closed() {
     let replica = Replica::alone(Security::default(), ServerConfig::default()).await;
     let hello = b"\x11\0\0\0\xa2\x67cluster\x07\x65group\x01";
-    for garbage in [&b"PxHi"[..], b"\x03\0\0\0abc", b"\xff\xff\xff\xff"] {
+    let no_queries = b"\x17\0\0\0\xa1\x67Queries\xa2\x62id\0\x67queries\x40";
+    let truncated_query = b"\x1b\0\0\0\xa1\x67Queries\xa2\x62id\0\x67queries\x44\xff\xff\xff\xff";
+    for garbage in [&b"PxHi"[..], b"\x03\0\0\0abc", b"\xff\xff\xff\xff", no_queries, truncated_query] {
         let mut socket = TcpStream::connect(&replica.address).await.unwrap();
         socket.write_all(&[&b"\xC1PxC\x01\0"[..], hello].concat()).await.unwrap();
         until(|| replica.server.connections() == 1).await;
